@@ -13,10 +13,12 @@
 
 mod continuations;
 mod eraser;
+mod reads;
 mod retractor;
 mod survivors;
 
 pub use self::continuations::{continuations, find_continuations};
 pub use self::eraser::Eraser;
-pub use self::retractor::{EngineWrites, Retractor, SpaceErasure, check_retracted};
+pub use self::reads::Shows;
+pub use self::retractor::{EngineWrites, Retractor, SpaceErasure};
 pub use self::survivors::{RecentTombstones, record_survivors};

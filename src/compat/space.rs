@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::types::{Belief, Query};
+use crate::deletion::Shows;
 use crate::search::Selection;
 use crate::search::over_fetch;
 use crate::store::parse_ids;
@@ -50,15 +51,14 @@ impl Space {
         count: usize,
         accept: impl Fn(&PatternId) -> bool,
     ) -> Result<Vec<(Pattern, f32)>> {
-        if let Some(local) = self.store.local() {
-            local.retractor.before_read(&self.name);
-            return local.search.similar(
-                &self.name,
-                query,
-                count,
-                &Selection::of_fields(None),
-                accept,
-            );
+        let hits = self.read_locally(Shows::content, |local| {
+            let all = Selection::of_fields(None);
+            local
+                .search
+                .similar(&self.name, query, count, &all, &accept)
+        });
+        if let Some(hits) = hits {
+            return hits;
         }
         over_fetch(
             count,

@@ -53,7 +53,7 @@ impl Retractor {
     }
 
     /// Prepares a space for a read. A failure is only logged, so that the store stays readable.
-    pub fn before_read(&self, space: &SpaceName) {
+    pub(super) fn before_read(&self, space: &SpaceName) {
         let Some(watched) = self.watched(space) else {
             return;
         };
@@ -100,7 +100,7 @@ impl Retractor {
     }
 
     /// Returns what a read of `space` must not show, or `None` if no episode was deleted.
-    pub fn deleted(&self, space: &SpaceName) -> Option<Arc<Erased>> {
+    pub(super) fn deleted(&self, space: &SpaceName) -> Option<Arc<Erased>> {
         let watched = self.watched(space)?;
         Some(lock(&watched).deletions.as_ref()?.erased())
     }

@@ -18,9 +18,7 @@ use super::network::{NetworkCall, NetworkRequest};
 use super::request::Effect::{self, Control, Read, Upkeep, Write};
 use super::request::{LONG, SHORT, call_enum, decode};
 use super::status::{Incarnations, QuickStatus, Status};
-use crate::deletion::{
-    EngineWrites, SpaceErasure, check_retracted, continuations, record_survivors,
-};
+use crate::deletion::{EngineWrites, Shows, SpaceErasure, continuations, record_survivors};
 use crate::model::codec::{encode, encode_fields};
 use crate::model::{
     Change, Digest, Dot, EpisodeId, Hash4, Key, Metadata, Pattern, PatternId, ReplicaId, SpaceName,
@@ -29,7 +27,6 @@ use crate::model::{
 use crate::replica::erasure::{self, Erasure, Progress, Review};
 use crate::replica::{BatchOutcome, Client, Next, Position, Response, State, VersionRow};
 use crate::search::{SearchHit, Selection};
-use crate::tombstone::Erased;
 use crate::writer::{
     Changes, Cursor, Damage, DumpEnd, Latencies, Page, PastChange, Reported, Result, SpaceReplica,
     Writes,
@@ -69,11 +66,14 @@ impl Call {
 }
 
 /// Defines [`Call`], [`Reply`] and [`dispatch`] from rows of the form
-/// `constructor = Name(fields) -> Result, effect, timeout, encoder => implementation;`.
+/// `constructor = Name(fields) -> Result, effect, timeout, encoder, shows => implementation;`.
+///
+/// `shows` is a variant or a constructor of [`Shows`], and decides about deleted episodes.
 macro_rules! calls {
     (|$local:ident, $writer:ident, $search:ident, $client:ident| $(
         $(#[$meta:meta])* $new:ident = $name:ident $(($($field:ident: $type:ty),*))?
-            -> $result:ty, $effect:expr, $timeout:expr, $encode:ident => $run:expr;
+            -> $result:ty, $effect:expr, $timeout:expr, $encode:ident,
+            $shows:ident $(($shown:ident))? => $run:expr;
     )*) => {
         call_enum! {
             /// A request to the store, as it is sent to another process.
@@ -114,95 +114,99 @@ macro_rules! calls {
             if call.is_write() {
                 $local.check_writable()?;
             }
-            let deleted = call.read_space().and_then(|space| {
-                $local.retractor.before_read(space);
-                Some((space.clone(), $local.retractor.deleted(space)?))
-            });
             let ($writer, $search) = (&$local.writer, &$local.search);
-            let mut reply = match call {
-                $(Call::$name $(($($field),*))? => Reply::$name($run),)*
+            Ok(match call {
+                $(Call::$name $(($($field),*))? => {
+                    let shows: Shows<$result> = Shows::$shows $((&$shown))?;
+                    Reply::$name(shows.read(&$local.retractor, || Ok($run))?)
+                })*
                 Call::Network(call) => Reply::Encoded($local.call_network(call)?),
-            };
-            if let Some((space, deleted)) = deleted {
-                reply.redact(&space, &deleted)?;
-            }
-            Ok(reply)
+            })
         }
     };
 }
 
 calls! {
     |local, writer, search, client|
-    spaces = Spaces -> Vec<SpaceName>, Read, SHORT, encode => local.spaces();
-    create_space = CreateSpace(space: SpaceName) -> (), Control, SHORT, encode
+    spaces = Spaces -> Vec<SpaceName>, Read, SHORT, encode, Nothing => local.spaces();
+    create_space = CreateSpace(space: SpaceName) -> (), Control, SHORT, encode, Nothing
         => local.create_space(&space)?;
-    view = View(space: SpaceName) -> (Digest, usize), Read, SHORT, encode => writer.totals(&space)?;
-    get = Get(space: SpaceName, id: PatternId) -> Option<Pattern>, Read, SHORT, encode_fields
+    view = View(space: SpaceName) -> (Digest, usize), Read, SHORT, encode, ids(space)
+        => writer.totals(&space)?;
+    get = Get(space: SpaceName, id: PatternId)
+        -> Option<Pattern>, Read, SHORT, encode_fields, content(space)
         => writer.get(&space, &id)?;
-    ids = Ids(space: SpaceName, from: Key) -> Page<PatternId>, Read, SHORT, encode
+    ids = Ids(space: SpaceName, from: Key) -> Page<PatternId>, Read, SHORT, encode, ids(space)
         => writer.ids(&space, from)?;
-    page = Page(space: SpaceName, from: Key) -> Page<Pattern>, Read, SHORT, encode_fields
+    page = Page(space: SpaceName, from: Key)
+        -> Page<Pattern>, Read, SHORT, encode_fields, content(space)
         => writer.page(&space, from)?;
-    citing = Citing(space: SpaceName, episode: EpisodeId) -> Vec<PatternId>, Read, LONG, encode
+    citing = Citing(space: SpaceName, episode: EpisodeId)
+        -> Vec<PatternId>, Read, LONG, encode, ids(space)
         => search.citing(&space, &episode)?;
     /// Like `FullHistory`, but omits changes that are not in the log.
     history = History(space: SpaceName, id: PatternId)
-        -> Vec<PastChange>, Read, LONG, encode_fields
+        -> Vec<PastChange>, Read, LONG, encode_fields, content(space)
         => writer.history(&space, &id, false)?;
     full_history = FullHistory(space: SpaceName, id: PatternId)
-        -> Vec<PastChange>, Read, LONG, encode_fields
+        -> Vec<PastChange>, Read, LONG, encode_fields, content(space)
         => writer.history(&space, &id, true)?;
-    states = States(space: SpaceName, from: Key) -> Page<State>, Read, SHORT, encode
+    states = States(space: SpaceName, from: Key) -> Page<State>, Read, SHORT, encode, content(space)
         => writer.states(&space, from)?;
-    hashes = Hashes(space: SpaceName, dots: Vec<Dot>) -> Vec<Hash4>, Read, SHORT, encode
+    hashes = Hashes(space: SpaceName, dots: Vec<Dot>) -> Vec<Hash4>, Read, SHORT, encode, Nothing
         => writer.hashes(&space, dots)?;
-    end = End(space: SpaceName) -> Position, Read, SHORT, encode => writer.end(&space)?;
-    changes_since = ChangesSince(space: SpaceName, since: Position) -> DumpEnd, Read, SHORT, encode
+    end = End(space: SpaceName) -> Position, Read, SHORT, encode, ids(space) => writer.end(&space)?;
+    changes_since = ChangesSince(space: SpaceName, since: Position)
+        -> DumpEnd, Read, SHORT, encode, content(space)
         => writer.changes_since(&space, since)?;
-    versions = Versions(space: SpaceName) -> Versions, Read, SHORT, encode
+    versions = Versions(space: SpaceName) -> Versions, Read, SHORT, encode, Nothing
         => writer.inspect(&space, |replica| Ok(replica.versions().clone()))?;
-    digests = Digests(space: SpaceName) -> BTreeMap<Key, Digest>, Read, SHORT, encode
+    digests = Digests(space: SpaceName) -> BTreeMap<Key, Digest>, Read, SHORT, encode, Raw
         => writer.digests(&space)?;
     events_since = EventsSince(space: SpaceName, versions: Versions)
-        -> Option<Vec<u8>>, Read, SHORT, encode
+        -> Option<Vec<u8>>, Read, SHORT, encode, Raw
         => writer.inspect(&space, move |replica| replica.events_since(&versions))?;
-    apply = Apply(space: SpaceName, events: Arc<Vec<u8>>) -> bool, Write, LONG, encode
+    apply = Apply(space: SpaceName, events: Arc<Vec<u8>>) -> bool, Write, LONG, encode, Nothing
         => writer.apply(&space, events)? == BatchOutcome::All;
-    write = Write(space: SpaceName, changes: Writes) -> usize, Write, LONG, encode
+    write = Write(space: SpaceName, changes: Writes) -> usize, Write, LONG, encode, Nothing
         => {
             record_survivors(writer, search, &local.recent_tombstones, &space, &changes)?;
             writer.write(&space, changes)?
         };
     /// Like `Write`, for a report from a consolidation engine.
-    report = Report(space: SpaceName, changes: Writes) -> Vec<Reported>, Write, LONG, encode
+    report = Report(space: SpaceName, changes: Writes)
+        -> Vec<Reported>, Write, LONG, encode, Nothing
         => writer.report(space, changes)?;
-    restore = Restore(space: SpaceName, states: Arc<Vec<State>>) -> usize, Write, LONG, encode
+    restore = Restore(space: SpaceName, states: Arc<Vec<State>>)
+        -> usize, Write, LONG, encode, Nothing
         => writer.bring_back(space, states)?;
-    dimensions = Dimensions(space: SpaceName) -> BTreeMap<usize, usize>, Read, LONG, encode
+    dimensions = Dimensions(space: SpaceName)
+        -> BTreeMap<usize, usize>, Read, LONG, encode, ids(space)
         => search.dimensions(&space)?;
     /// Long-polls for changes. The last field is the timeout in milliseconds.
     changes = Changes(space: SpaceName, cursor: Option<Cursor>, wait: u64)
-        -> Changes, Read, SHORT, encode
+        -> Changes, Read, SHORT, encode, ids(space)
         => writer.changes(&space, cursor, Duration::from_millis(wait))?;
     /// One step of a pull. All steps must use the same connection.
-    pull = Pull(space: SpaceName, response: Option<Response>) -> Next, Write, LONG, encode
+    pull = Pull(space: SpaceName, response: Option<Response>) -> Next, Write, LONG, encode, Nothing
         => writer.load_step(&space, client, response)?;
-    accept_loss = AcceptLoss(space: SpaceName) -> (), Write, LONG, encode
+    accept_loss = AcceptLoss(space: SpaceName) -> (), Write, LONG, encode, Nothing
         => writer.run(&space, SpaceReplica::accept_loss)?;
-    status = Status -> Status, Read, SHORT, encode => local.status()?;
-    verify = Verify -> Damage, Read, LONG, encode => writer.verify()?;
-    repair = Repair -> Damage, Write, LONG, encode => writer.repair()?;
-    compact = Compact -> (), Write, LONG, encode => local.compact()?;
+    status = Status -> Status, Read, SHORT, encode, Nothing => local.status()?;
+    verify = Verify -> Damage, Read, LONG, encode, Nothing => writer.verify()?;
+    repair = Repair -> Damage, Write, LONG, encode, Nothing => writer.repair()?;
+    compact = Compact -> (), Write, LONG, encode, Nothing => local.compact()?;
     /// Handshake, which immediately returns [`VERSION`]. Older clients use this number to learn
     /// which calls the lock holder supports, because a lock holder before version 6 closes the
     /// connection on an unknown call.
-    version = Version(_client: u32) -> u32, Read, SHORT, encode => VERSION;
+    version = Version(_client: u32) -> u32, Read, SHORT, encode, Nothing => VERSION;
     /// Like `Apply`, but reports what is missing.
-    take = Take(space: SpaceName, events: Arc<Vec<u8>>) -> BatchOutcome, Write, LONG, encode
+    take = Take(space: SpaceName, events: Arc<Vec<u8>>)
+        -> BatchOutcome, Write, LONG, encode, Nothing
         => writer.apply(&space, events)?;
     /// Detects forks, and returns this replica's version rows.
     compare = Compare(space: SpaceName, theirs: Vec<VersionRow>)
-        -> Vec<VersionRow>, if theirs.is_empty() { Read } else { Control }, SHORT, encode
+        -> Vec<VersionRow>, if theirs.is_empty() { Read } else { Control }, SHORT, encode, Nothing
         => {
             // A read-only store cannot record forks.
             let theirs = if local.check_writable().is_ok() { theirs } else { Vec::new() };
@@ -210,192 +214,133 @@ calls! {
         };
     /// Returns the replica id and the recent incarnations.
     #[serde(rename = "Life")]
-    incarnations = Incarnations -> Incarnations, Read, SHORT, encode => local.incarnations();
+    incarnations = Incarnations -> Incarnations, Read, SHORT, encode, Nothing
+        => local.incarnations();
     /// Gives this clone its own replica id. The field is the time of cloning, if known.
-    separate = Separate(cloned_at: Option<u64>) -> String, Write, LONG, encode
+    separate = Separate(cloned_at: Option<u64>) -> String, Write, LONG, encode, Nothing
         => local.separate_since(cloned_at)?;
     /// Lists the erasure requests that the store knows.
-    erasures = Erasures -> Vec<Erasure>, Upkeep, LONG, encode => erasure::current(&mut &*writer)?;
-    add_erasures = AddErasures(new: Vec<Erasure>) -> (), Write, LONG, encode
+    erasures = Erasures -> Vec<Erasure>, Upkeep, LONG, encode, Nothing
+        => erasure::current(&mut &*writer)?;
+    add_erasures = AddErasures(new: Vec<Erasure>) -> (), Write, LONG, encode, Nothing
         => erasure::add(&mut &*writer, &new)?;
     /// Executes the pending erasure requests of other nodes.
-    erase_due = EraseDue -> bool, Write, LONG, encode => local.eraser.erase_due()?;
+    erase_due = EraseDue -> bool, Write, LONG, encode, Nothing => local.eraser.erase_due()?;
     /// Removes patterns and keeps their content in tombstones. The string names who removed them.
     forget = Forget(space: SpaceName, ids: Vec<PatternId>, by: String)
-        -> usize, Write, LONG, encode
+        -> usize, Write, LONG, encode, Nothing
         => {
             let removals: Vec<_> = ids.iter().map(|id| (Change::Remove(id.clone()), 0)).collect();
             record_survivors(writer, search, &local.recent_tombstones, &space, &removals)?;
             writer.forget(space, ids, by)?
         };
     /// Erases patterns that have just been removed. Returns whether the store may have peers.
-    erase_now = EraseNow(request: Erasure) -> bool, Write, LONG, encode => local.erase(request)?;
-    format = Format -> u32, Read, SHORT, encode => writer.format();
-    matching = Matching(space: SpaceName, fields: Metadata) -> Vec<PatternId>, Read, LONG, encode
+    erase_now = EraseNow(request: Erasure) -> bool, Write, LONG, encode, Nothing
+        => local.erase(request)?;
+    format = Format -> u32, Read, SHORT, encode, Nothing => writer.format();
+    matching = Matching(space: SpaceName, fields: Metadata)
+        -> Vec<PatternId>, Read, LONG, encode, ids(space)
         => search.matching(&space, &fields)?;
     /// Counts the patterns for which the index differs from the log.
-    check_index = CheckIndex -> usize, Read, LONG, encode => writer.check_index()?.mismatches;
+    check_index = CheckIndex -> usize, Read, LONG, encode, Nothing
+        => writer.check_index()?.mismatches;
     /// Full-text search within a selection.
     search_where = SearchWhere(space: SpaceName, words: String, count: usize, among: Selection)
-        -> Vec<SearchHit>, Read, LONG, encode_fields
+        -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
         => search.full_text(&space, &words, count, &among)?;
     /// Vector search within a selection.
     similar_where = SimilarWhere(space: SpaceName, query: Vec<f32>, count: usize, among: Selection)
-        -> Vec<SearchHit>, Read, LONG, encode_fields
+        -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
         => search.similar(&space, &query, count, &among, |_| true)?;
     /// Returns a number that changes when the space is dropped and added again.
-    generation = Generation(space: SpaceName) -> u32, Read, SHORT, encode
+    generation = Generation(space: SpaceName) -> u32, Read, SHORT, encode, Nothing
         => writer.generation(&space)?;
     /// Keeps the search indexes up to date until the lock holder closes the store.
-    index_in_background = IndexInBackground -> (), Read, SHORT, encode
+    index_in_background = IndexInBackground -> (), Read, SHORT, encode, Nothing
         => search.index_in_background()?;
     /// Returns the percentage of the running search index update that is done, if there is one.
-    indexing_progress = IndexingProgress(space: SpaceName) -> Option<u8>, Read, SHORT, encode
+    indexing_progress = IndexingProgress(space: SpaceName)
+        -> Option<u8>, Read, SHORT, encode, Nothing
         => search.progress(&space)?;
     /// Like `EraseNow`, for a local space, about which other nodes must learn nothing.
-    erase_private = ErasePrivate(request: Erasure) -> (), Write, LONG, encode
+    erase_private = ErasePrivate(request: Erasure) -> (), Write, LONG, encode, Nothing
         => local.eraser.erase_private(request)?;
     /// Returns how far the store is with each erasure request.
-    erasure_progress = ErasureProgress -> Vec<Progress>, Read, LONG, encode_fields
+    erasure_progress = ErasureProgress -> Vec<Progress>, Read, LONG, encode_fields, Nothing
         => Review::of_stored(&mut &*writer)?.progress();
     /// Returns a page of the texts in the log, including removed ones.
     logged_texts = LoggedTexts(space: SpaceName, from: Position)
-        -> (Vec<String>, Option<Position>), Read, LONG, encode
+        -> (Vec<String>, Option<Position>), Read, LONG, encode, Raw
         => writer.inspect(&space, move |replica| replica.logged_texts(from))?;
     /// Returns whether the lock holder has opened the store in shared mode.
-    allows_takeover = AllowsTakeover -> bool, Read, SHORT, encode => local.allows_takeover;
+    allows_takeover = AllowsTakeover -> bool, Read, SHORT, encode, Nothing => local.allows_takeover;
     /// Like `Write`, for removals that no evidence undoes.
     remove_forever = RemoveForever(space: SpaceName, removals: Writes)
-        -> usize, Write, LONG, encode
+        -> usize, Write, LONG, encode, Nothing
         => {
             record_survivors(writer, search, &local.recent_tombstones, &space, &removals)?;
             writer.remove_forever(space, removals)?
         };
     /// Drops a space without waiting for another node.
-    force_drop = ForceDrop(space: SpaceName) -> (), Write, LONG, encode
+    force_drop = ForceDrop(space: SpaceName) -> (), Write, LONG, encode, Nothing
         => writer.force_drop(space)?;
     /// Returns whether a space that was added again is still missing its earlier tombstones.
-    awaits_tombstones = AwaitsTombstones(space: SpaceName) -> bool, Read, SHORT, encode
+    awaits_tombstones = AwaitsTombstones(space: SpaceName) -> bool, Read, SHORT, encode, Nothing
         => writer.awaits_tombstones(space)?;
     /// Returns the ids of the patterns that may be selected, unless those are many.
     candidates = Candidates(space: SpaceName, among: Selection)
-        -> Option<Vec<PatternId>>, Read, LONG, encode
+        -> Option<Vec<PatternId>>, Read, LONG, encode, ids(space)
         => search.candidates(&space, &among)?;
     /// Returns the continuations of some patterns, including removed ones.
     continuations = Continuations(space: SpaceName, ids: Vec<PatternId>)
-        -> Vec<PatternId>, Read, SHORT, encode
+        -> Vec<PatternId>, Read, SHORT, encode, Raw
         => continuations(writer, &space, &ids)?;
     /// Returns whether a space has neither patterns nor tombstones.
-    is_vacant = IsVacant(space: SpaceName) -> bool, Read, SHORT, encode
+    is_vacant = IsVacant(space: SpaceName) -> bool, Read, SHORT, encode, Nothing
         => erasure::is_vacant(&mut &*writer, &space)?;
     /// Rewrites the opinions of this store that those of its predecessors hide.
-    outrank_predecessors = OutrankPredecessors(space: SpaceName) -> (), Write, LONG, encode
+    outrank_predecessors = OutrankPredecessors(space: SpaceName) -> (), Write, LONG, encode, Nothing
         => writer.outrank_predecessors(space)?;
     /// Removes the opinions of some replicas, except for the last one of each pattern.
     remove_opinions = RemoveOpinions(space: SpaceName, ids: Vec<PatternId>, of: BTreeSet<ReplicaId>)
-        -> usize, Write, LONG, encode
+        -> usize, Write, LONG, encode, Nothing
         => writer.remove_opinions(space, ids, of)?;
-    commit_latencies = CommitLatencies -> Latencies, Read, SHORT, encode_fields
+    commit_latencies = CommitLatencies -> Latencies, Read, SHORT, encode_fields, Nothing
         => writer.commit_latencies();
     /// Deletes episodes from a whole space, for good.
     retract_episodes = RetractEpisodes(space: SpaceName, episodes: BTreeSet<EpisodeId>)
-        -> (), Write, LONG, encode
+        -> (), Write, LONG, encode, Nothing
         => local.retractor.delete(&space, episodes, search)?;
     /// Returns the latest erasure of a whole space.
-    space_erasure = SpaceErasure(space: SpaceName) -> Option<SpaceErasure>, Read, LONG, encode
+    space_erasure = SpaceErasure(space: SpaceName)
+        -> Option<SpaceErasure>, Read, LONG, encode, Nothing
         => local.retractor.erasure(&space)?;
     /// Records the actors of a feed, whose writes a missed erasure must undo.
     record_writes = RecordWrites(space: SpaceName, writes: EngineWrites)
-        -> (), Write, LONG, encode
+        -> (), Write, LONG, encode, Nothing
         => local.retractor.record(&space, writes)?;
     /// Like `Status`, without the roots for which large patterns would have to be read.
-    quick_status = QuickStatus -> QuickStatus, Read, SHORT, encode => local.quick_status()?;
+    quick_status = QuickStatus -> QuickStatus, Read, SHORT, encode, Nothing
+        => local.quick_status()?;
     /// Like `View`, with a digest that also changes with the space, but needs no pattern.
-    state_digest = StateDigest(space: SpaceName) -> (Digest, usize), Read, SHORT, encode
+    state_digest = StateDigest(space: SpaceName) -> (Digest, usize), Read, SHORT, encode, ids(space)
         => writer.inspect(&space, |replica| Ok((replica.state_digest()?, replica.len())))?;
-    pattern_count = PatternCount(space: SpaceName) -> usize, Read, SHORT, encode
+    pattern_count = PatternCount(space: SpaceName) -> usize, Read, SHORT, encode, ids(space)
         => writer.pattern_count(&space)?;
 
     // Older forms of `SearchWhere` and `SimilarWhere`. Only `remote/older.rs` creates them.
     search = Search(space: SpaceName, words: String, count: usize)
-        -> Vec<SearchHit>, Read, LONG, encode_fields
+        -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
         => search.full_text(&space, &words, count, &Selection::of_fields(None))?;
     search_among = SearchAmong(space: SpaceName, words: String, count: usize, fields: Metadata)
-        -> Vec<SearchHit>, Read, LONG, encode_fields
+        -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
         => search.full_text(&space, &words, count, &Selection::of_fields(Some(&fields)))?;
     similar = Similar(space: SpaceName, query: Vec<f32>, count: usize)
-        -> Vec<SearchHit>, Read, LONG, encode_fields
+        -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
         => search.similar(&space, &query, count, &Selection::of_fields(None), |_| true)?;
     similar_among = SimilarAmong(space: SpaceName, query: Vec<f32>, count: usize, fields: Metadata)
-        -> Vec<SearchHit>, Read, LONG, encode_fields
+        -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
         => search.similar(&space, &query, count, &Selection::of_fields(Some(&fields)), |_| true)?;
-}
-
-impl Call {
-    /// The space whose patterns the call shows to an application, if any.
-    fn read_space(&self) -> Option<&SpaceName> {
-        match self {
-            Self::View(space)
-            | Self::PatternCount(space)
-            | Self::StateDigest(space)
-            | Self::Get(space, _)
-            | Self::Ids(space, _)
-            | Self::Page(space, _)
-            | Self::Citing(space, _)
-            | Self::History(space, _)
-            | Self::FullHistory(space, _)
-            | Self::States(space, _)
-            | Self::End(space)
-            | Self::ChangesSince(space, _)
-            | Self::Changes(space, ..)
-            | Self::Matching(space, _)
-            | Self::Candidates(space, _)
-            | Self::SearchWhere(space, ..)
-            | Self::SimilarWhere(space, ..)
-            | Self::Search(space, ..)
-            | Self::SearchAmong(space, ..)
-            | Self::Similar(space, ..)
-            | Self::SimilarAmong(space, ..) => Some(space),
-            _ => None,
-        }
-    }
-}
-
-impl Reply {
-    /// Removes the deleted episodes and quotes that are still stored. The states in a dump must
-    /// match their hashes, so a reply that has any there fails instead.
-    fn redact(&mut self, space: &SpaceName, deleted: &Erased) -> Result<()> {
-        match self {
-            Self::Get(Some(pattern)) => drop(deleted.redact(pattern)),
-            Self::Page((patterns, _)) => {
-                for pattern in patterns {
-                    deleted.redact(pattern);
-                }
-            }
-            Self::SearchWhere(hits)
-            | Self::SimilarWhere(hits)
-            | Self::Search(hits)
-            | Self::SearchAmong(hits)
-            | Self::Similar(hits)
-            | Self::SimilarAmong(hits) => hits.retain_mut(|(pattern, _)| !deleted.redact(pattern)),
-            Self::History(changes) | Self::FullHistory(changes) => {
-                for change in changes {
-                    change
-                        .episodes
-                        .retain(|id| !deleted.is_deleted(id.as_str()));
-                    change.removed.retain(|id| !deleted.is_deleted(id.as_str()));
-                    change.text.take_if(|text| deleted.is_deleted_quote(text));
-                }
-            }
-            Self::States((states, _)) => check_retracted(space, states.iter(), deleted)?,
-            Self::ChangesSince(end) => {
-                let states = end.changed.iter().filter_map(|(_, state)| state.as_ref());
-                check_retracted(space, states, deleted)?;
-            }
-            _ => {}
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use crate::process::{
     Access, Call, Capability, Effect, Local, NetworkRequest, QuickStatus, Request, Status,
     no_network,
 };
-use crate::writer::{Error, ErrorKind, Result, Writer, lock};
+use crate::writer::{Error, ErrorKind, Result, lock};
 
 /// Whether a handle may change the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -244,18 +244,6 @@ impl Store {
         let mut quick = self.call(&Call::quick_status())?;
         quick.status.is_read_only |= self.0.mode == Mode::ReadOnly;
         Ok(quick)
-    }
-
-    /// Runs a read that has no [`Call`]. Returns `None` unless this process has the store open, and
-    /// keeps it until the read ends.
-    pub(super) fn read_locally<T>(
-        &self,
-        read: impl FnOnce(&Writer) -> Result<T>,
-    ) -> Option<Result<T>> {
-        match read(&self.local()?.writer) {
-            Err(error) if error.is_store_closed() => None,
-            result => Some(result),
-        }
     }
 
     /// Runs a call in the process that has the store open, which may be this one.

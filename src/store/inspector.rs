@@ -7,9 +7,10 @@ use std::path::PathBuf;
 
 use super::patterns::Partition;
 use super::space::Space;
+use crate::deletion::Shows;
 use crate::model::codec::key;
 use crate::model::{DIMENSIONS_MAX, Key, Pattern, PatternId};
-use crate::process::Call;
+use crate::process::{Call, Local};
 use crate::replica::erasure::{ALL_PATTERNS, Erasure, Progress};
 use crate::storage::cache_directory;
 use crate::writer::{EmbeddingMatrix, PastChange, Result};
@@ -135,10 +136,9 @@ impl Inspector<'_> {
     ///
     /// This is several times as fast as the iterator, unless another process has the store open.
     pub fn embeddings(&self, dimensions: usize) -> Result<EmbeddingMatrix> {
-        let Space { store, name, .. } = self.space;
-        self.space.before_local_read();
+        let read = |local: &Local| local.writer.embeddings(&self.space.name, dimensions);
         if (1..=DIMENSIONS_MAX).contains(&dimensions)
-            && let Some(matrix) = store.read_locally(|writer| writer.embeddings(name, dimensions))
+            && let Some(matrix) = self.space.read_locally(Shows::ids, read)
         {
             return matrix;
         }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::handle::cached::View;
 use super::space::Space;
+use crate::deletion::Shows;
 use crate::model::{Growth, PatternId, Snapshot};
 use crate::writer::{ErrorKind, Result, lock};
 
@@ -87,19 +88,13 @@ impl View {
     /// Returns the growth of those `changed` patterns that need not be read again. There are none
     /// unless this process has the store open.
     fn growth(&self, space: &Space, changed: &BTreeSet<PatternId>) -> BTreeMap<PatternId, Growth> {
-        let Some(local) = space.store.local() else {
-            return BTreeMap::new();
-        };
         let large = changed.iter().filter(|id| match self.patterns.get(*id) {
             Some(old) => old.episodes.len() > REREAD_EPISODES_MAX,
             None => false,
         });
-        let mut growth = local.writer.growth(&space.name, large, self.cursor);
-
-        // An ordinary read hides deleted episodes that are still stored.
-        if let Some(deleted) = local.retractor.deleted(&space.name) {
-            growth.retain(|_, growth| !deleted.has_deleted_any(&growth.added));
-        }
-        growth
+        let growth = space.read_locally(Shows::content, |local| {
+            Ok(local.writer.growth(&space.name, large, self.cursor))
+        });
+        growth.and_then(Result::ok).unwrap_or_default()
     }
 }

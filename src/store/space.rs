@@ -11,8 +11,9 @@ use serde::de::DeserializeOwned;
 
 use super::handle::Store;
 use super::observation::Observation;
+use crate::deletion::Shows;
 use crate::model::{Change, Digest, EpisodeId, Invalid, Pattern, PatternId, SpaceName};
-use crate::process::{Call, Request};
+use crate::process::{Call, Local, Request};
 use crate::tombstone::{BY_MEANING, space_of};
 use crate::writer::{Error, ErrorKind, Reported, Result, Writes, lock, milliseconds};
 
@@ -63,8 +64,8 @@ impl Store {
     pub fn existing_space(&self, name: impl AsRef<str>) -> Result<Space> {
         let name = SpaceName::new(name.as_ref())?;
         // Listing all spaces is the slower way to find one.
-        let is_present = self.read_locally(|writer| Ok(writer.space(&name).is_some()));
-        if name.is_hidden() || is_present != Some(Ok(true)) {
+        let is_present = matches!(self.local(), Some(local) if local.writer.space(&name).is_some());
+        if name.is_hidden() || !is_present {
             let existing = self.spaces()?;
             if !existing.contains(&name) {
                 self.check_not_dropping(&name)?;
@@ -291,7 +292,7 @@ impl Space {
         id: &PatternId,
         sought: BTreeSet<EpisodeId>,
     ) -> Result<Option<Pattern>> {
-        let excerpt = self.store.read_locally(|writer| {
+        let excerpt = self.read_locally(Shows::content, |Local { writer, .. }| {
             let id = id.clone();
             writer.inspect(&self.name, move |replica| replica.excerpt(&id, &sought))
         });
@@ -308,10 +309,17 @@ impl Space {
         Ok(self.len()? == 0)
     }
 
-    /// Retracts deleted episodes before a read that has no [`Call`].
-    pub(super) fn before_local_read(&self) {
-        if let Some(local) = self.store.local() {
-            local.retractor.before_read(&self.name);
+    /// Runs a read that has no [`Call`]. Returns `None` unless this process has the store open, and
+    /// keeps it until the read ends.
+    pub(crate) fn read_locally<T>(
+        &self,
+        shows: fn(&SpaceName) -> Shows<T>,
+        read: impl FnOnce(&Local) -> Result<T>,
+    ) -> Option<Result<T>> {
+        let local = self.store.local()?;
+        match shows(&self.name).read(&local.retractor, || read(&local)) {
+            Err(error) if error.is_store_closed() => None,
+            result => Some(result),
         }
     }
 

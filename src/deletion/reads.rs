@@ -1,0 +1,122 @@
+//! Hides deleted episodes from reads.
+//!
+//! Each call and each direct read of a space has to name a [`Shows`]. The episodes are retracted
+//! before the read. That can fail, as on a full disk, so a result that has any is also redacted.
+
+use std::collections::BTreeMap;
+
+use super::retractor::{Retractor, check_retracted};
+use crate::model::{Growth, Pattern, PatternId, SpaceName};
+use crate::replica::State;
+use crate::search::SearchHit;
+use crate::tombstone::Erased;
+use crate::writer::{DumpEnd, Page, PastChange, Result};
+
+/// Removes the deleted episodes and their quotes from a result, or fails.
+pub type Redaction<T> = fn(&mut T, &SpaceName, &Erased) -> Result<()>;
+
+/// What a result of the type `T` shows of the patterns of a space.
+pub enum Shows<T> {
+    /// No episode, and nothing that an application would take for the state of a pattern.
+    Nothing,
+    /// The stored bytes, including deleted episodes. Replication and erasure need them unchanged.
+    Raw,
+    /// No episodes or texts, but ids or counts that a deletion can change.
+    Ids(SpaceName),
+    /// Episodes or texts.
+    Content(SpaceName, Redaction<T>),
+}
+
+impl<T> Shows<T> {
+    pub fn ids(space: &SpaceName) -> Self {
+        Self::Ids(space.clone())
+    }
+
+    pub fn content(space: &SpaceName) -> Self
+    where
+        T: Redact,
+    {
+        Self::Content(space.clone(), T::redact)
+    }
+
+    /// Runs `read`, and hides the deleted episodes from it.
+    pub fn read(self, retractor: &Retractor, read: impl FnOnce() -> Result<T>) -> Result<T> {
+        if let Self::Ids(space) | Self::Content(space, _) = &self {
+            retractor.before_read(space);
+        }
+        let mut result = read()?;
+        if let Self::Content(space, redact) = &self
+            && let Some(deleted) = retractor.deleted(space)
+        {
+            redact(&mut result, space, &deleted)?;
+        }
+        Ok(result)
+    }
+}
+
+/// A result that can have episodes or texts.
+pub trait Redact {
+    /// See [`Redaction`].
+    fn redact(&mut self, space: &SpaceName, deleted: &Erased) -> Result<()>;
+}
+
+impl Redact for Option<Pattern> {
+    fn redact(&mut self, _: &SpaceName, deleted: &Erased) -> Result<()> {
+        if let Some(pattern) = self {
+            deleted.redact(pattern);
+        }
+        Ok(())
+    }
+}
+
+impl Redact for Page<Pattern> {
+    fn redact(&mut self, _: &SpaceName, deleted: &Erased) -> Result<()> {
+        for pattern in &mut self.0 {
+            deleted.redact(pattern);
+        }
+        Ok(())
+    }
+}
+
+/// The match itself could reveal a deleted quote, so the whole hit goes.
+impl Redact for Vec<SearchHit> {
+    fn redact(&mut self, _: &SpaceName, deleted: &Erased) -> Result<()> {
+        self.retain_mut(|(pattern, _)| !deleted.redact(pattern));
+        Ok(())
+    }
+}
+
+impl Redact for Vec<PastChange> {
+    fn redact(&mut self, _: &SpaceName, deleted: &Erased) -> Result<()> {
+        for change in self {
+            change
+                .episodes
+                .retain(|id| !deleted.is_deleted(id.as_str()));
+            change.removed.retain(|id| !deleted.is_deleted(id.as_str()));
+            change.text.take_if(|text| deleted.is_deleted_quote(text));
+        }
+        Ok(())
+    }
+}
+
+/// The caller reads the omitted patterns in full.
+impl Redact for BTreeMap<PatternId, Growth> {
+    fn redact(&mut self, _: &SpaceName, deleted: &Erased) -> Result<()> {
+        self.retain(|_, growth| !deleted.has_deleted_any(&growth.added));
+        Ok(())
+    }
+}
+
+/// The states in a dump must match their hashes, so this fails instead of changing one.
+impl Redact for Page<State> {
+    fn redact(&mut self, space: &SpaceName, deleted: &Erased) -> Result<()> {
+        check_retracted(space, self.0.iter(), deleted)
+    }
+}
+
+impl Redact for DumpEnd {
+    fn redact(&mut self, space: &SpaceName, deleted: &Erased) -> Result<()> {
+        let states = self.changed.iter().filter_map(|(_, state)| state.as_ref());
+        check_retracted(space, states, deleted)
+    }
+}

@@ -226,6 +226,8 @@ pub use model::{
 pub use monitor::Monitor;
 #[cfg(feature = "net")]
 pub use net::{Config, ConnectionSettings};
+#[doc(hidden)]
+pub use process::Claim;
 pub use process::{
     Admission, Arrivals, ConfiguredPeer, ConfiguredState, Decision, ErasedNode, Joined, PeerState,
     PeerStatus, PlacementState, ReplacedPeer, SpacePlacement, SpaceStatus, Status, Synced, Traffic,

@@ -6,6 +6,7 @@
 
 mod access;
 mod calls;
+mod claim;
 mod control;
 mod local;
 mod lock_holder;
@@ -17,6 +18,7 @@ mod status;
 
 pub use self::access::Access;
 pub use self::calls::{Call, Request};
+pub use self::claim::Claim;
 pub use self::local::{Local, PreparedNetwork};
 pub use self::network::{
     Admission, Arrivals, ConfiguredPeer, ConfiguredState, Decision, ErasedNode, Joined, Network,

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use consilience::Store;
-use consilience_memory::home::{Home, HomeOptions};
-use consilience_memory::sharing::{SharedMemories, SupervisorOptions};
+use consilience_memory::home::{Home, HomeOptions, RunOptions};
+use consilience_memory::sharing::SharedMemories;
 
 /// Runs the background sync of a store until it is dropped.
 pub struct Syncing {
@@ -14,7 +14,7 @@ pub struct Syncing {
 
 impl Syncing {
     /// Runs all saved settings of the personal store of `memories`.
-    #[deprecated(note = "use `Home::connect_when_opened` and `Home::start_sync`")]
+    #[deprecated(note = "use `Home::run`")]
     pub fn start_with(
         _store: &Store,
         _directory: &Path,
@@ -24,8 +24,7 @@ impl Syncing {
         let mut options = HomeOptions::default();
         options.report = Some(report);
         let home = Home::with_memories(memories, options);
-        home.connect_when_opened(None);
-        home.start_sync(SupervisorOptions::default())?;
+        home.run(RunOptions::default())?;
         Ok(Self { _home: home })
     }
 }

@@ -169,8 +169,7 @@ pub struct Monitoring {
     /// must send the token of --http-token, or else the one in the store's file http.token.
     /// /metrics is for Prometheus. /health returns 503 if this node cannot read or write its store,
     /// if patterns are lost, if a peer needs an upgrade, or if it cannot join its configured peers.
-    /// If another process has the store open, this process only serves HTTP, and takes over when an
-    /// assistant exits
+    /// If another server has the store open, this process only serves HTTP
     #[arg(long, value_name = "ADDRESS", value_parser = http_address)]
     pub http: Option<SocketAddr>,
     /// Make /health also return 503 if a peer has been behind or unreachable for this many seconds

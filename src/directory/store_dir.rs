@@ -466,7 +466,12 @@ fn is_unused(directory: &Path) -> io::Result<bool> {
         let name = entry?.file_name();
         let is_temporary = name.to_string_lossy().starts_with(".tmp");
         // A freshly formatted volume contains `lost+found`.
-        if name != "LOCK" && name != "FORMAT.new" && name != "lost+found" && !is_temporary {
+        if !is_temporary
+            && !matches!(
+                name.to_str(),
+                Some("LOCK" | "CLAIM" | "FORMAT.new" | "lost+found")
+            )
+        {
             return Ok(false);
         }
     }

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 
 use super::calls::{Call, Reply, Request, dispatch};
+use super::claim::Claim;
 use super::control::ControlServer;
 use super::local::Local;
 use super::lock_holder;
@@ -24,7 +25,7 @@ use crate::model::SpaceName;
 use crate::platform::Stream;
 use crate::replica::{Client, Outcome, Replica, Storage, pull_with};
 use crate::storage::SledIndex;
-use crate::writer::{Erasure, Error, ErrorKind, Result};
+use crate::writer::{Erasure, Error, ErrorKind, ErrorReason, Result};
 
 /// How long to wait for a process that is opening or closing a shared store.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,6 +45,8 @@ pub struct Access {
     shared: OnceLock<PathBuf>,
     /// Whether to start background indexing after taking over.
     indexes_in_background: AtomicBool,
+    /// This process does not take over while another holds one of these.
+    claims: OnceLock<Vec<Arc<Claim>>>,
 }
 
 enum Backend {
@@ -76,7 +79,7 @@ impl Access {
     pub fn share(directory: &Path, must_exist: bool, migrate: Migrate) -> Result<Self> {
         // The working directory may change later.
         let directory = std::path::absolute(directory)?;
-        let backend = Backend::open_or_attach(&directory, must_exist, migrate)?;
+        let backend = Backend::open_or_attach(&directory, must_exist, migrate, || false)?;
         Ok(Self {
             shared: directory.into(),
             ..Self::new(backend)
@@ -104,6 +107,7 @@ impl Access {
             backend: RwLock::new(Arc::new(backend)),
             shared: OnceLock::new(),
             indexes_in_background: AtomicBool::new(false),
+            claims: OnceLock::new(),
         }
     }
 
@@ -112,6 +116,16 @@ impl Access {
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
+    }
+
+    /// Sets the claims that this process respects. Returns `false` if they were already set.
+    pub fn respect(&self, claims: Vec<Arc<Claim>>) -> bool {
+        self.claims.set(claims).is_ok()
+    }
+
+    pub fn is_claimed(&self) -> bool {
+        let mut claims = self.claims.get().into_iter().flatten();
+        claims.any(|claim| claim.is_held_by_other())
     }
 
     pub fn is_attached(&self) -> bool {
@@ -243,7 +257,9 @@ impl Access {
             // The store existed when it was shared. If it has been moved or deleted since, an
             // empty replacement would hide that and receive the writes meant for the original.
             let must_exist = true;
-            *backend = Arc::new(Backend::open_or_attach(directory, must_exist, |_| Ok(()))?);
+            let is_claimed = || self.is_claimed();
+            *backend =
+                Backend::open_or_attach(directory, must_exist, |_| Ok(()), is_claimed)?.into();
 
             if let Backend::Local { local, .. } = &**backend
                 && self.indexes_in_background.load(Ordering::Relaxed)
@@ -325,8 +341,13 @@ impl Backend {
         })
     }
 
-    /// Attaches to the lock holder, or opens the store if there is none.
-    fn open_or_attach(directory: &Path, must_exist: bool, migrate: Migrate) -> Result<Self> {
+    /// Attaches to the lock holder, or opens the store if there is none and it is not claimed.
+    fn open_or_attach(
+        directory: &Path,
+        must_exist: bool,
+        migrate: Migrate,
+        is_claimed: impl Fn() -> bool,
+    ) -> Result<Self> {
         let start = Instant::now();
         loop {
             match Remote::connect(directory) {
@@ -337,7 +358,16 @@ impl Backend {
                 Err(_) => {}
             }
             let allows_takeover = true;
-            match Self::open(directory, must_exist, migrate, allows_takeover) {
+            let opened = if is_claimed() {
+                let message = format!(
+                    "a server is about to open the store in {}",
+                    directory.display()
+                );
+                Err(Error::locked(ErrorReason::StoreInUse, message))
+            } else {
+                Self::open(directory, must_exist, migrate, allows_takeover)
+            };
+            match opened {
                 // The lock holder is in the middle of opening or closing the store.
                 Err(error)
                     if error.kind() == ErrorKind::Locked && start.elapsed() < TAKE_OVER_TIMEOUT =>

@@ -19,8 +19,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Fails if the lock holder of the store in `directory` is suspended.
 pub fn check(directory: &Path) -> Result<()> {
-    let file = directory.join("LOCK");
-    check_process(|| locking_process(&file).or_else(|| recorded_pid(&file)))
+    check_file(&directory.join("LOCK"))
+}
+
+/// Fails if the process that has locked `file` is suspended.
+pub fn check_file(file: &Path) -> Result<()> {
+    check_process(|| locking_process(file).or_else(|| recorded_pid(file)))
 }
 
 /// Like [`check`], but never takes the lock, so it is safe to call often. Only effective on systems

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex};
 use consilience::{Config, Error, Loaded};
 use consilience_memory::Error as MemoryError;
 use consilience_memory::backup::{self, Backup};
-use consilience_memory::home::{Home, HomeOptions, JoinOptions};
+use consilience_memory::home::{Home, HomeOptions, JoinOptions, RunOptions};
 use consilience_memory::remotes::{Location, Remote};
 use consilience_memory::router::create_ticket;
 use consilience_memory::sharing::{SupervisorOptions, missed_keys_warning};
@@ -107,8 +107,8 @@ fn open_shared(folder: &Path, connect: bool, replica: Option<&str>) -> Result<Op
     let store = options.open(folder)?;
     let home = Home::new(&store, folder, HomeOptions::default());
     if connect {
-        home.connect_when_opened(None);
-        home.start_sync(SupervisorOptions::default())?;
+        home.record_name();
+        home.run(RunOptions::default())?;
     }
     let home = Some(Arc::new(home));
     Ok(Opened { home, store })

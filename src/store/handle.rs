@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use self::cached::{FeedCounters, FirstSync, Views};
 use crate::model::SpaceName;
 use crate::process::{
-    Access, Call, Capability, Effect, Local, NetworkRequest, QuickStatus, Request, Status,
+    Access, Call, Capability, Claim, Effect, Local, NetworkRequest, QuickStatus, Request, Status,
     no_network,
 };
 use crate::writer::{Error, ErrorKind, Result, lock};
@@ -29,6 +29,8 @@ pub(crate) enum Mode {
 
 /// How often an attached process checks whether the process that has the store open has exited.
 const OWNER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the process that has the store open checks whether a server is waiting for it.
+const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The stores of this process, for [`Store::hand_over_all`].
 static STORES: Mutex<Vec<Weak<Inner>>> = Mutex::new(Vec::new());
@@ -117,10 +119,47 @@ impl Store {
 
         for (store, guard) in released {
             drop(guard);
-            let on_reopen = lock(&store.0.on_reopen).take();
-            if let Some(callback) = on_reopen {
-                store.when_opened(callback);
+            store.reconnect_when_opened();
+        }
+    }
+
+    /// From now on, leaves the store to any other process that holds one of `claims`, and attaches
+    /// to it. Only the first call has an effect. Fails if it cannot start a thread.
+    #[doc(hidden)]
+    pub fn respect_claims(&self, claims: Vec<Arc<Claim>>) -> Result<()> {
+        if !self.0.access.respect(claims) {
+            return Ok(());
+        }
+        self.hand_over_if_claimed();
+
+        let store = Arc::downgrade(&self.0);
+        let watch = move || {
+            while let Some(store) = store.upgrade().map(Self)
+                && store.directory().is_some()
+            {
+                store.hand_over_if_claimed();
+                drop(store);
+                thread::sleep(CLAIM_POLL_INTERVAL);
             }
+        };
+        thread::Builder::new()
+            .name("consilience-claim".into())
+            .spawn(watch)?;
+        Ok(())
+    }
+
+    fn hand_over_if_claimed(&self) {
+        let access = &self.0.access;
+        if !access.is_attached() && access.is_claimed() {
+            drop(access.hand_over());
+            self.reconnect_when_opened();
+        }
+    }
+
+    fn reconnect_when_opened(&self) {
+        let on_reopen = lock(&self.0.on_reopen).take();
+        if let Some(callback) = on_reopen {
+            self.when_opened(callback);
         }
     }
 

@@ -2,6 +2,8 @@
 //! processes that share it.
 
 #[cfg(target_os = "linux")]
+mod claims;
+#[cfg(target_os = "linux")]
 mod clock;
 mod clones;
 mod erase;

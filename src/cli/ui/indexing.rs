@@ -5,19 +5,12 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
-use consilience::{Space, Store};
+use consilience::Space;
 
 use super::output::percent_progress;
 
 /// How often the progress is polled. Faster queries show none.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
-/// Has the search indexes of a long-running command built before its first search.
-pub fn start_in_background(store: &Store) {
-    // If this fails, for example because an older version has the store open, the first search
-    // builds the index.
-    let _ = store.maintenance().index_in_background();
-}
 
 /// Runs `query`. On a terminal, shows the progress of the index build that it waits for, if any.
 pub fn with_progress<T>(space: &Space, query: impl FnOnce() -> T) -> T {

@@ -11,10 +11,12 @@ mod handle;
 mod invite;
 mod join;
 mod leave;
+mod run;
 mod sync;
 
 pub use self::handle::{Home, HomeOptions};
 pub use self::invite::Invitation;
 pub use self::join::{JoinOptions, JoinedCluster, JoinedMemory};
 pub use self::leave::LeftCluster;
+pub use self::run::{RunOptions, ServerOptions};
 pub use self::sync::SyncReport;

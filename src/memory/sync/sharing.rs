@@ -11,6 +11,8 @@
 mod attachment;
 pub(crate) mod authors;
 mod bindings;
+pub(crate) mod claims;
+pub(crate) mod dialer;
 mod exposure;
 mod list;
 mod members;
@@ -22,6 +24,8 @@ pub(crate) mod shared_memory;
 mod supervisor;
 
 pub use self::authors::{dump_authors, restore_authors};
+#[doc(hidden)]
+pub use self::claims::store_claim;
 pub use self::exposure::{describe_spaces, describe_upload, missed_keys_warning};
 pub use self::members::{Member, Membership};
 pub(crate) use self::memories::select as select_listed;

@@ -12,10 +12,9 @@ use std::time::Duration;
 use std::{process, thread};
 
 use consilience::{ErrorKind, Store};
-use consilience_memory::home::Home;
+use consilience_memory::home::{Home, RunOptions};
 use consilience_memory::mcp::ClientMemories;
-use consilience_memory::semantic::embed_in_background;
-use consilience_memory::sharing::{SharedMemories, SupervisorOptions};
+use consilience_memory::sharing::SharedMemories;
 use consilience_memory::support::sync::lock;
 use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::{preview, quoted};
@@ -30,7 +29,6 @@ use crate::node::{home, last_sync, mcp_http};
 use crate::options::{Cli, Monitoring};
 use crate::stores::client_memories::{binding_directory, client_memories};
 use crate::stores::source::{named_space, open_or_create, space_of_assistant};
-use crate::ui::indexing;
 use crate::ui::input::open_decoded;
 use crate::ui::signals::on_termination;
 use crate::ui::terminal::{Streams, confirm, is_interactive, say};
@@ -148,8 +146,9 @@ pub fn mcp(options: Mcp, program: &[OsString], cli: &Cli) -> Result<()> {
 
     let store = opened.get_or_init(|| home.store().clone()).clone();
     home.record_name();
-    home.connect_when_opened(None);
-    home.start_sync(SupervisorOptions::default())?;
+    let mut services = RunOptions::default();
+    services.prepares_search = true;
+    home.run(services)?;
     let mut folder = options
         .exchange
         .map(|path| exchange::folder(&path, None, cli));
@@ -160,8 +159,6 @@ pub fn mcp(options: Mcp, program: &[OsString], cli: &Cli) -> Result<()> {
         }
     }
     let exchange = exchange::start(folder, &store, home.served_memories(), cli)?;
-    let embedder = embed_in_background(&store);
-    indexing::start_in_background(&store);
     if is_interactive(Streams::Stdin) {
         say!("waiting for an assistant: add this command to its configuration");
     }
@@ -175,8 +172,6 @@ pub fn mcp(options: Mcp, program: &[OsString], cli: &Cli) -> Result<()> {
 
     // Dropping the background sync runs one final exchange.
     drop(exchange);
-    home.stop_sync();
-    drop(embedder);
     // Close explicitly, because other threads still hold handles to the store.
     home.close();
     result

@@ -11,8 +11,7 @@ use std::net::Ipv4Addr;
 use std::sync::mpsc::channel;
 
 use consilience::Store;
-use consilience_memory::semantic::embed_in_background;
-use consilience_memory::sharing::SupervisorOptions;
+use consilience_memory::home::RunOptions;
 use consilience_memory::support::files::creating_in;
 use consilience_memory::support::system::host_name;
 use consilience_memory::web::{self, Server};
@@ -23,7 +22,6 @@ use crate::node::home;
 use crate::node::scope::{Filter, narrowed_spaces};
 use crate::options::Cli;
 use crate::stores::source::{named_space, open_or_create, space_of_assistant};
-use crate::ui::indexing;
 use crate::ui::output::Stdout;
 use crate::ui::signals::on_termination;
 use crate::ui::terminal::say;
@@ -65,10 +63,10 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     let home = home::of(&store, cli)?;
     settings.shared = home.served_memories();
     let server = Server::start(&store, cli.store()?, &host_name(), settings)?;
-    home.connect_when_opened(spaces_to_sync(&store, options, cli)?);
-    home.start_sync(SupervisorOptions::default())?;
-    let embedder = embed_in_background(&store);
-    indexing::start_in_background(&store);
+    let mut services = RunOptions::default();
+    services.spaces = spaces_to_sync(&store, options, cli)?;
+    services.prepares_search = true;
+    home.run(services)?;
 
     let url = server.memories_url();
     cli.line(&json!({ "url": url }), url)?;
@@ -88,8 +86,6 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
         creating_in(&path, || drop(page));
     }
     drop(server);
-    home.stop_sync();
-    drop(embedder);
     // Close explicitly, because a background thread may hold a handle to the store.
     home.close();
     Ok(())

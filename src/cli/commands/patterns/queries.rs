@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consilience::{Change, Cursor, Filter, Hit, Pattern, PatternId, Space, Store};
+use consilience_memory::home::RunOptions;
 use consilience_memory::inspect::{RankedBelief, Writers, ranked_beliefs};
 use consilience_memory::semantic::ModelDirectory;
-use consilience_memory::sharing::SupervisorOptions;
 use consilience_memory::support::files::display_name;
 use consilience_memory::support::store::{default_if_too_old, shared_spaces};
 use consilience_memory::support::time;
@@ -475,8 +475,7 @@ pub fn watch(after: Option<Cursor>, since: Since, cli: &Cli) -> Result<()> {
     // While this process holds the store, no other one can connect it.
     let home = home::of(&store, cli)?;
     if !store.is_attached() {
-        home.connect_when_opened(None);
-        home.start_sync(SupervisorOptions::default())?;
+        home.run(RunOptions::default())?;
     }
 
     let start = after.map_or_else(|| space.cursor(), Ok)?;

@@ -6,15 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use consilience::{
-    Config, ErrorKind, ErrorReason, PeerState, PeerStatus, PlacementState, SpaceName, Store,
+    Claim, Config, Error, ErrorKind, ErrorReason, PeerState, PeerStatus, PlacementState, SpaceName,
+    Store,
 };
+use consilience_memory::home::{RunOptions, ServerOptions};
 use consilience_memory::router::open_port;
-use consilience_memory::semantic::embed_in_background;
-use consilience_memory::sharing::{PERSONAL, SupervisorOptions, missed_keys_warning};
+use consilience_memory::sharing::{PERSONAL, store_claim};
 use consilience_memory::support::store::{default_if, default_if_offline, shared_spaces};
 use consilience_memory::support::system::host_name;
 use consilience_memory::web::Server;
@@ -27,7 +29,6 @@ use crate::node::scope::{Filter, Selection, saved_spaces};
 use crate::node::{home, mcp_http};
 use crate::options::{Cli, ClusterKey, Monitoring};
 use crate::stores::source::{OTHER_PROCESS_TIMEOUT, open, retry};
-use crate::ui::indexing;
 use crate::ui::output::Stdout;
 use crate::ui::signals::on_termination;
 use crate::ui::terminal::{say, warn_about_options};
@@ -108,17 +109,14 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     on_termination(move || signal.send(()).unwrap_or_default())?;
 
     let folder = cli.store()?;
-    let store = open_or_attach(&options, cli)?;
+    let (claim, store) = open_or_attach(&options, cli)?;
 
     let name = options.name.or(options.replica).unwrap_or_else(host_name);
     let key = options.key.cluster_key;
-    let mut shared_options = SupervisorOptions::default();
-    shared_options.name.clone_from(&name);
-    shared_options.listen.clone_from(&options.listen);
-    shared_options.mdns = !options.no_mdns;
-    shared_options.router = options.router;
-
-    let config = Config {
+    let mut server = ServerOptions::default();
+    server.zone = options.zone;
+    server.router = options.router;
+    server.config = Config {
         name: name.clone(),
         listen: options.listen,
         peers: options.peer,
@@ -127,29 +125,16 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
         spaces: filter.to_config(),
         no_gossip: options.no_gossip,
     };
-    let directory = folder.to_owned();
-    let connect = move |store: &Store| {
-        let missed_keys = missed_keys_warning(store, &directory, &config);
-        store.cluster().connect(config)?;
-        if let Some(warning) = missed_keys {
-            say!("warning: {warning}");
-        }
-        options
-            .zone
-            .map_or(Ok(()), |zone| store.cluster().set_zone(zone))
-    };
-    if store.is_attached() {
-        store.when_opened(|store| match connect(store) {
-            Ok(()) => say!("the other process has exited, so this one now runs the node"),
-            Err(error) => say!("cannot sync with other machines: {error}"),
-        });
-    } else {
-        connect(&store)?;
-        report_overrides(&store, &filter, cli)?;
-    }
+    let mut services = RunOptions::default();
+    services.server = Some(server);
+    services.prepares_search = true;
 
     // Declared after the store, so these services stop before it is closed.
     let home = home::of(&store, cli)?;
+    home.run(services)?;
+    if !store.is_attached() {
+        report_overrides(&store, &filter, cli)?;
+    }
     if let Some(key) = &key
         && exchange::is_key_of_other_cluster(key, folder)
         && !home
@@ -163,7 +148,6 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
             key.display()
         );
     }
-    home.start_sync(shared_options)?;
     let memories = home.served_memories();
     let mcp = mcp_http::opener(&store, memories.clone(), cli);
     let http = options
@@ -177,40 +161,48 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
         .exchange
         .map(|path| exchange::folder(&path, key, cli));
     let _exchange = exchange::start(unsaved, &store, memories, cli)?;
-    let _embedder = embed_in_background(&store);
-    indexing::start_in_background(&store);
 
     print_ready(&store, http.as_ref(), cli)?;
     let is_limited = matches!(filter, Filter::Only(_));
     let unsynced = is_limited.then(|| UnsyncedSpaces::new(options.selection.serve_arguments(cli)));
-    watch(&store, &signals, unsynced, cli)
+    watch(&store, claim.as_deref(), &signals, unsynced, cli)
 }
 
-/// Opens the store. With `--http`, attaches to another process that has it open.
-fn open_or_attach(options: &Serve, cli: &Cli) -> Result<Store> {
+/// Claims and opens the store. With `--http`, attaches to a process that ignores the claim, and
+/// keeps the claim only if this process is going to take over.
+fn open_or_attach(options: &Serve, cli: &Cli) -> Result<(Option<Arc<Claim>>, Store)> {
     let folder = cli.store()?;
     let mut exclusive = Store::options();
     if let Some(name) = &options.replica {
         exclusive = exclusive.replica(name);
     }
+    let claim = store_claim(folder);
     let attached = match retry(OTHER_PROCESS_TIMEOUT, ErrorKind::Locked, || {
-        exclusive.open(folder)
+        let result = exclusive.open(folder);
+        // Any other error can mean that the directory is not a store.
+        if matches!(
+            result.as_ref().map_err(Error::kind),
+            Ok(_) | Err(ErrorKind::Locked)
+        ) {
+            claim.try_take();
+        }
+        result
     }) {
         Err(failure) if options.monitoring.http.is_some() => Store::options()
             .attached()
             .open(folder)
             .map_err(|_| failure)?,
-        result => return result,
+        result => return Ok((Some(claim), result?)),
     };
     options.warn_about_network_options(cli);
 
     // Taking over from a program that needs the store for itself would keep it from restarting.
     if attached.allows_takeover() == Ok(true) {
         say!("another process has the store open, so this one only serves HTTP until that exits");
-        return open(cli);
+        return Ok((Some(claim), open(cli)?));
     }
     say!("another process has the store open, so this one only serves HTTP");
-    Ok(attached)
+    Ok((None, attached))
 }
 
 /// Tells the user where earlier `placement` commands override the options of this node.
@@ -274,12 +266,17 @@ fn print_ready(store: &Store, http: Option<&Server>, cli: &Cli) -> Result<()> {
 /// Reports peer state changes and unsynced spaces until a signal arrives or the store fails.
 fn watch(
     store: &Store,
+    claim: Option<&Claim>,
     signals: &Receiver<()>,
     mut unsynced: Option<UnsyncedSpaces>,
     cli: &Cli,
 ) -> Result<()> {
     let mut last_states = BTreeMap::new();
     while signals.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
+        if let Some(claim) = claim {
+            claim.try_take();
+        }
+
         // Either call doubles as a liveness check: it fails if the network or writer thread has
         // exited. A timeout is tolerated, because a slow disk can delay the reply.
         let is_interactive = io::stderr().is_terminal();

@@ -11,10 +11,12 @@ use consilience::{Config, Store};
 
 use crate::error::{ErrorKind, Result, require};
 use crate::facts::import::follow::{Follower, Following};
+use crate::search::semantic::BackgroundEmbedder;
 use crate::support::store::CLUSTER_KEY_FILE;
 use crate::support::sync::lock;
 use crate::support::system::host_name;
 use crate::sync::remotes::{BackgroundSync, Remotes, Report};
+use crate::sync::sharing::claims::{Role, shared_claim};
 use crate::sync::sharing::{SharedMemories, SharedMemory, Supervisor, SupervisorOptions};
 
 /// How long a background sync gets to start the node of a new memory.
@@ -25,6 +27,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Home {
     /// Dropped in this order: the last sync includes the last import, and needs the stores.
     syncing: Mutex<Option<(Follower, BackgroundSync, Option<Supervisor>)>>,
+    pub(super) embedder: Mutex<Option<BackgroundEmbedder>>,
     memories: Arc<SharedMemories>,
     pub(super) options: HomeOptions,
     /// Whether this handle has started the personal node without its spaces.
@@ -58,6 +61,7 @@ impl Home {
     pub fn with_memories(memories: Arc<SharedMemories>, options: HomeOptions) -> Self {
         Self {
             syncing: Mutex::default(),
+            embedder: Mutex::default(),
             memories,
             options,
             has_empty_node: AtomicBool::new(false),
@@ -132,13 +136,22 @@ impl Home {
     }
 
     /// Syncs the remotes, shared memories and followed notes until the handle is closed or dropped.
-    /// The personal node is separate: see [`Home::connect_when_opened`].
+    /// This is one part of [`Home::run`].
     pub fn start_sync(&self, options: SupervisorOptions) -> Result<()> {
+        self.start_sync_as(None, options)
+    }
+
+    pub(super) fn start_sync_as(
+        &self,
+        role: Option<Role>,
+        options: SupervisorOptions,
+    ) -> Result<()> {
         let mut syncing = lock(&self.syncing);
         require(syncing.is_none(), ErrorKind::Usage, "already syncing")?;
         let (memories, report) = (self.served_memories(), self.reporter());
         let remotes = Remotes::of_store(self.store(), self.directory(), memories.clone());
-        let supervisor = memories.map(|memories| Supervisor::start(memories, options, report));
+        let supervisor = memories
+            .map(|memories| Supervisor::start_as(role, memories, options, Arc::new(report)));
         *syncing = Some((
             Following::of(self.directory()).start(self.store(), report)?,
             BackgroundSync::start(remotes, report)?,
@@ -155,6 +168,7 @@ impl Home {
     /// Stops syncing, and closes all stores, even if other threads still hold them.
     pub fn close(&self) {
         self.stop_sync();
+        *lock(&self.embedder) = None;
         self.memories.close();
         self.store().close();
     }
@@ -217,15 +231,13 @@ impl Home {
     /// then fails with `NotConnected` if the node does not start.
     pub fn connect_shared(&self, name: &str) -> Result<Arc<SharedMemory>> {
         let memory = self.memories.open(name)?;
-        // A process that is too old to report its filter does not know shared memories either.
-        let is_served_elsewhere = memory.store().is_attached()
-            || self.store().is_attached() && self.store().cluster().space_filter().is_ok();
         if lock(&self.syncing).is_some() && !self.options.skips_shared {
             wait_for_node(|| Ok(memory.store().clone()));
             memory.store().cluster().peer_id()?;
             return self.open_shared(memory.id());
         }
-        if is_served_elsewhere && self.options.is_short_lived {
+        let is_claimed = shared_claim(self.directory()).is_held_by_other();
+        if (is_claimed || memory.store().is_attached()) && self.options.is_short_lived {
             self.memories.close();
             wait_for_node(|| Store::options().attached().open(memory.directory()));
         }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-use consilience::{PeerStatus, Store, Ticket};
+use consilience::{PeerStatus, Store};
 
 use super::handle::{Home, POLL_INTERVAL, connect_unless_attached};
 use crate::error::Result;
@@ -12,6 +12,7 @@ use crate::support::store::{default_if_offline, is_connected, saved_peers};
 use crate::support::system::host_name;
 use crate::sync::remotes::{Remote, Report};
 use crate::sync::sharing::PERSONAL;
+use crate::sync::sharing::dialer::Dialer;
 
 /// A peer that has not answered after this long counts as offline.
 const DIAL_TIME: Duration = Duration::from_secs(3);
@@ -45,7 +46,7 @@ impl Home {
         let mut nodes = Vec::new();
         if is_selected(PERSONAL) && knows_peers(self.store(), self.directory())? {
             self.connect()?;
-            let node = Node::dial(self.store(), Vec::new())?;
+            let node = Node::dial(self.store(), None)?;
             // The second round reports a failure.
             let _ = node.sync(timeout);
             nodes.push((PERSONAL.into(), Ok(node)));
@@ -74,15 +75,15 @@ impl Home {
     /// Returns `None`, and opens no port, if the memory knows no other node.
     fn dial_members(&self, id: &str) -> Result<Option<Node>> {
         let memory = self.open_shared(id)?;
-        let former = memory.membership()?.former_peers();
-        let mut contacts = self.memories().contacts(&memory)?;
-        contacts.retain(|ticket| ticket.issuer().is_some_and(|peer| !former.contains(&peer)));
-        if contacts.is_empty() && !knows_peers(memory.store(), memory.directory())? {
+        let dialer = Dialer::new(self.memories(), &memory);
+        if dialer.unreached_contacts()?.is_empty()
+            && !knows_peers(memory.store(), memory.directory())?
+        {
             return Ok(None);
         }
 
         connect_unless_attached(memory.store())?;
-        Node::dial(memory.store(), contacts).map(Some)
+        Node::dial(memory.store(), Some(dialer)).map(Some)
     }
 }
 
@@ -96,18 +97,16 @@ struct Node {
     store: Store,
     deadline: Instant,
     /// The thread that dials the contacts. Closing the store ends it.
-    dialer: JoinHandle<bool>,
+    dialer: Option<JoinHandle<()>>,
 }
 
 impl Node {
-    fn dial(store: &Store, contacts: Vec<Ticket>) -> Result<Self> {
-        let dialer = store.clone();
-        // A node joins one contact at a time, and learns of the others from that one.
-        let join = move |contact| dialer.cluster().join(&contact).is_ok();
+    fn dial(store: &Store, dialer: Option<Dialer>) -> Result<Self> {
+        let start = |dialer: Dialer| thread::Builder::new().spawn(move || dialer.dial());
         Ok(Self {
             store: store.clone(),
             deadline: Instant::now() + DIAL_TIME,
-            dialer: thread::Builder::new().spawn(|| contacts.into_iter().any(join))?,
+            dialer: dialer.map(start).transpose()?,
         })
     }
 
@@ -116,7 +115,7 @@ impl Node {
         let cluster = self.store.cluster();
         let is_settled = |peer: &PeerStatus| is_connected(peer.state) || peer.failure.is_some();
         let mut peers = loop {
-            let has_dialed = self.dialer.is_finished();
+            let has_dialed = self.dialer.iter().all(JoinHandle::is_finished);
             let peers = cluster.peers()?;
             if has_dialed && peers.iter().all(is_settled) || Instant::now() >= self.deadline {
                 break peers;

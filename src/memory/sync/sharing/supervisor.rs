@@ -6,13 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use consilience::{Config, Ticket};
+use consilience::{Claim, Config, Ticket};
 
+use super::claims::{Role, shared_claim, store_claim};
+use super::dialer::Dialer;
 use super::memories::SharedMemories;
 use super::shared_memory::SharedMemory;
 use crate::error::Result;
@@ -26,12 +28,6 @@ use crate::sync::router::{OpenPort, open_port};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a node updates its entry in the membership and its address in the user's list.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
-/// The upper limit of the exponential backoff between attempts to reach the contacts.
-const DIAL_INTERVAL_MAX: Duration = Duration::from_mins(1);
-
-/// How long the process that has the personal store open gets to start a new memory, before other
-/// processes do. Its network settings are the ones that the user expects.
-const OWNER_HEAD_START: Duration = Duration::from_secs(4);
 /// Longer than a final exchange, and bounded because another process may have stopped responding.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -125,7 +121,16 @@ impl Supervisor {
         options: SupervisorOptions,
         report: impl Fn(&str) + Send + Sync + 'static,
     ) -> Result<Self> {
-        let report: Report = Arc::new(report);
+        Self::start_as(None, memories, options, Arc::new(report))
+    }
+
+    /// Without a `role`, the supervisor neither makes nor respects claims.
+    pub(crate) fn start_as(
+        role: Option<Role>,
+        memories: Arc<SharedMemories>,
+        options: SupervisorOptions,
+        report: Report,
+    ) -> Result<Self> {
         let exchange = options.exchange.as_ref().map(|path| {
             let mut folder = UnsavedFolder::new(path);
             folder.is_only_for_shared = true;
@@ -135,12 +140,14 @@ impl Supervisor {
         });
         let nodes = Nodes {
             exchange: exchange.transpose()?,
+            role,
+            claim: shared_claim(memories.personal_directory()),
             memories,
             options,
             report,
             running: BTreeMap::new(),
-            first_seen: BTreeMap::new(),
         };
+        nodes.claim_if_server();
         let (stop, stopped) = channel();
         let thread = thread::Builder::new()
             .name("consilience-shared".into())
@@ -166,8 +173,8 @@ struct Nodes {
     report: Report,
     /// By the id of the memory.
     running: BTreeMap<String, Node>,
-    /// When each attached memory was first listed, by id.
-    first_seen: BTreeMap<String, Instant>,
+    role: Option<Role>,
+    claim: Arc<Claim>,
 }
 
 /// The services of one open memory, which stop when this is dropped.
@@ -211,10 +218,7 @@ impl Nodes {
 
     /// Brings the nodes in line with the list, and returns the current problems.
     fn poll(&mut self) -> Vec<String> {
-        if self.memories.personal().is_attached() && self.has_new_memory() {
-            return Vec::new();
-        }
-
+        self.claim_if_server();
         let opened = self.memories.open_all();
         let mut problems = opened.problems;
         self.running.retain(|_, node| {
@@ -223,6 +227,7 @@ impl Nodes {
         });
 
         for memory in opened.memories {
+            let taken = self.take_or_leave(&memory);
             let node = self
                 .running
                 .entry(memory.id().into())
@@ -234,7 +239,8 @@ impl Nodes {
                 });
 
             let results = [
-                node.start_network(&self.memories, &self.options, &self.report),
+                taken
+                    .and_then(|()| node.start_network(&self.memories, &self.options, &self.report)),
                 node.keep_up(&self.memories),
             ];
             let errors = results.into_iter().filter_map(Result::err);
@@ -244,21 +250,23 @@ impl Nodes {
         problems
     }
 
-    /// Returns whether a memory has been attached within [`OWNER_HEAD_START`].
-    fn has_new_memory(&mut self) -> bool {
-        // `open_all` reports a list that cannot be read.
-        let listed = self.memories.list().unwrap_or_default().into_iter();
-        let attached = listed.filter(|memory| memory.is_attached).map(|memory| {
-            let seen = self.first_seen.get(&memory.id).copied();
-            (memory.id, seen.unwrap_or_else(Instant::now))
-        });
-        self.first_seen = attached.collect();
+    fn claim_if_server(&self) {
+        if self.role == Some(Role::Server) {
+            self.claim.try_take();
+        }
+    }
 
-        let mut waiting = self
-            .first_seen
-            .iter()
-            .filter(|(id, _)| !self.running.contains_key(*id));
-        waiting.any(|(_, seen)| seen.elapsed() < OWNER_HEAD_START)
+    /// Leaves a memory to the process that claims it, or takes over from one that has left.
+    fn take_or_leave(&self, memory: &SharedMemory) -> Result<()> {
+        let store = memory.store();
+        if self.role.is_some() {
+            store.respect_claims(vec![self.claim.clone(), store_claim(memory.directory())])?;
+        }
+        if store.is_attached() {
+            // Any call takes over.
+            store.spaces()?;
+        }
+        Ok(())
     }
 }
 
@@ -283,15 +291,14 @@ impl Node {
         let port = port.transpose()?;
 
         let is_running = Arc::new(());
-        let dialer = Dialer {
-            memories: Arc::downgrade(memories),
-            memory: self.memory.clone(),
-            is_running: Arc::downgrade(&is_running),
-        };
+        let (dialer, running) = (
+            Dialer::new(memories, &self.memory),
+            Arc::downgrade(&is_running),
+        );
         // Not joined, because a dial can take many seconds. Closing the store cancels it.
         thread::Builder::new()
             .name("consilience-dial".into())
-            .spawn(move || dialer.run())?;
+            .spawn(move || dialer.repeat(&running))?;
 
         self.network = Some(Network {
             published: None,
@@ -331,61 +338,5 @@ impl Node {
         }
         self.last_upkeep = Some(Instant::now());
         Ok(())
-    }
-}
-
-/// Connects a node to the contacts in the user's list: the nodes whose tickets the user has joined
-/// with, and the user's other machines. The node itself redials the peers that it already knows.
-struct Dialer {
-    memories: Weak<SharedMemories>,
-    memory: Arc<SharedMemory>,
-    is_running: Weak<()>,
-}
-
-impl Dialer {
-    fn run(self) {
-        let mut previous = None;
-        let mut interval = POLL_INTERVAL;
-        let mut due = Instant::now();
-        while self.is_running.strong_count() > 0 {
-            // The supervisor reports a memory that cannot be read.
-            let contacts = self.unreached_contacts().unwrap_or_default();
-            let current = Some((self.memory.key().ok(), contacts.clone()));
-            if current != previous {
-                previous = current;
-                interval = POLL_INTERVAL;
-                due = Instant::now();
-            }
-
-            if Instant::now() >= due {
-                for contact in &contacts {
-                    // Machines are often offline, and `status` shows the result.
-                    let _ = self.memory.store().cluster().join(contact);
-                }
-                interval = (interval * 2).min(DIAL_INTERVAL_MAX);
-                due = Instant::now() + interval;
-            }
-            thread::sleep(POLL_INTERVAL);
-        }
-    }
-
-    /// Returns the contacts that the node has never reached, or all if it has no connection.
-    fn unreached_contacts(&self) -> Result<Vec<Ticket>> {
-        let Some(memories) = self.memories.upgrade() else {
-            return Ok(Vec::new());
-        };
-        let cluster = self.memory.store().cluster();
-        let peers = cluster.peers()?;
-
-        let mut skipped = self.memory.membership()?.former_peers();
-        skipped.insert(cluster.peer_id()?.into());
-        if peers.iter().any(|peer| is_connected(peer.state)) {
-            let reached = peers.into_iter().filter(|peer| peer.last_contact.is_some());
-            skipped.extend(reached.map(|peer| peer.id));
-        }
-
-        let mut contacts = memories.contacts(&self.memory)?;
-        contacts.retain(|ticket| ticket.issuer().is_some_and(|peer| !skipped.contains(&peer)));
-        Ok(contacts)
     }
 }

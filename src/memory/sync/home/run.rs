@@ -1,0 +1,96 @@
+//! The start-up of every long-running program.
+//!
+//! The process that has a store open runs its node. So that timing does not decide whose settings
+//! apply, a process with the default settings never holds a store that a server has claimed.
+
+use consilience::{Config, Store};
+
+use super::handle::Home;
+use crate::error::Result;
+use crate::search::semantic::embed_in_background;
+use crate::support::sync::lock;
+use crate::sync::backup::shared_id;
+use crate::sync::sharing::claims::{Role, shared_claim, store_claim};
+use crate::sync::sharing::registry::personal_directory_of;
+use crate::sync::sharing::{SupervisorOptions, missed_keys_warning};
+
+/// The options of [`Home::run`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct RunOptions {
+    /// The settings of a server. Without them, the nodes have the default settings, and run only
+    /// while no server does.
+    pub server: Option<ServerOptions>,
+    /// [`Config::spaces`] for a personal node with the default settings.
+    pub spaces: Option<Vec<String>>,
+    /// Whether to embed and index the personal memory ahead of a search.
+    pub prepares_search: bool,
+}
+
+/// The network settings of a server.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ServerOptions {
+    /// The personal node. Its name, its interfaces and mDNS also apply to the shared memories.
+    pub config: Config,
+    /// The zone of the personal node.
+    pub zone: Option<String>,
+    /// See [`SupervisorOptions::router`].
+    pub router: bool,
+}
+
+impl Home {
+    /// Runs the nodes of all memories, their remotes and the followed notes, until the handle is
+    /// closed or dropped. A node starts whenever this process has its store open.
+    pub fn run(&self, options: RunOptions) -> Result<()> {
+        let store = self.store();
+        let mut shared = SupervisorOptions::default();
+        let role = if let Some(server) = options.server {
+            shared.name.clone_from(&server.config.name);
+            shared.listen.clone_from(&server.config.listen);
+            shared.mdns = server.config.mdns;
+            shared.router = server.router;
+            self.connect_server(server)?;
+            Role::Server
+        } else {
+            let mut claims = vec![store_claim(self.directory())];
+            // With `--memory`, the store is a shared memory of another one.
+            let personal =
+                shared_id(store).and_then(|id| personal_directory_of(self.directory(), &id));
+            claims.extend(personal.map(shared_claim));
+            store.respect_claims(claims)?;
+            self.connect_when_opened(options.spaces);
+            Role::Guest
+        };
+        self.start_sync_as(Some(role), shared)?;
+
+        if options.prepares_search {
+            *lock(&self.embedder) = Some(embed_in_background(store));
+            // If this fails, for example because an older version has the store open, the first
+            // search builds the index.
+            let _ = store.maintenance().index_in_background();
+        }
+        Ok(())
+    }
+
+    fn connect_server(&self, ServerOptions { config, zone, .. }: ServerOptions) -> Result<()> {
+        let (directory, report) = (self.directory().to_owned(), self.reporter());
+        let connect = move |store: &Store| {
+            let missed_keys = missed_keys_warning(store, &directory, &config);
+            store.cluster().connect(config)?;
+            if let Some(warning) = missed_keys {
+                report(&format!("warning: {warning}"));
+            }
+            zone.map_or(Ok(()), |zone| store.cluster().set_zone(zone))
+        };
+        if !self.store().is_attached() {
+            return Ok(connect(self.store())?);
+        }
+
+        self.store().when_opened(move |store| match connect(store) {
+            Ok(()) => report("the other process has exited, so this one now runs the node"),
+            Err(error) => report(&format!("cannot sync with other machines: {error}")),
+        });
+        Ok(())
+    }
+}

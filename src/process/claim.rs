@@ -1,0 +1,61 @@
+//! [`Claim`]: a lock file with which a server asks other processes to leave a store to it.
+//!
+//! The lock of the store alone decides who has it open. A claim only keeps the processes that
+//! respect it from competing. It ends with its process, and does not count while that is suspended.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::sync::OnceLock;
+
+use super::lock_holder;
+use crate::platform::{self, Lock, LockFile};
+
+/// One claim, which this value may hold until it is dropped.
+pub struct Claim {
+    path: PathBuf,
+    held: OnceLock<LockFile>,
+}
+
+impl Claim {
+    /// Refers to the claim in the file at `path`, without taking it.
+    pub fn new(path: PathBuf) -> Self {
+        // The working directory may change later.
+        let path = std::path::absolute(&path).unwrap_or(path);
+        Self {
+            path,
+            held: OnceLock::new(),
+        }
+    }
+
+    /// Takes the claim if that is possible now. Call this repeatedly, because even a look at the
+    /// claim by another process makes it fail.
+    pub fn try_take(&self) {
+        if self.held.get().is_none()
+            && let Err(error) = self.lock()
+        {
+            tracing::debug!(%error, "cannot lock {}", self.path.display());
+        }
+    }
+
+    fn lock(&self) -> io::Result<()> {
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(false);
+        let file = LockFile::new(platform::open(&options, &self.path)?);
+        if !file.try_lock(Lock::Exclusive)? {
+            return Ok(());
+        }
+
+        let mut file: &File = self.held.get_or_init(|| file);
+        file.set_len(0)?;
+        write!(file, "{}", std::process::id())
+    }
+
+    /// Whether a running process holds the claim, other than through this value.
+    pub fn is_held_by_other(&self) -> bool {
+        let is_free = || LockFile::new(File::open(&self.path)?).try_lock(Lock::Shared);
+        self.held.get().is_none()
+            && matches!(is_free(), Ok(false))
+            && lock_holder::check_file(&self.path).is_ok()
+    }
+}

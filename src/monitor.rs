@@ -88,6 +88,18 @@ impl Monitor {
         lock(&self.state).update(reading);
     }
 
+    /// Replaces the problems of the application, which fail the health check like the store's own.
+    #[doc(hidden)]
+    pub fn set_other_problems(&self, problems: Vec<String>) {
+        lock(&self.state).other_problems = problems;
+    }
+
+    /// Quotes and escapes the value of a label, for metrics of the application.
+    #[doc(hidden)]
+    pub fn quote_label(value: &str) -> String {
+        metrics::quote(value)
+    }
+
     /// Returns the JSON document for `cluster.json`, which [`Monitor::PAGE`] displays.
     pub fn cluster(&self) -> String {
         format!("{}\n", lock(&self.state).cluster())
@@ -130,6 +142,7 @@ struct State {
     last: Reading,
     read_at: Instant,
     failure: Option<Error>,
+    other_problems: Vec<String>,
     /// Rate histories, keyed by counter name and peer id. The byte counters `sent` and `received`
     /// are per peer. `events` covers the whole store and has an empty peer id.
     histories: BTreeMap<(&'static str, String), History>,
@@ -152,6 +165,7 @@ impl State {
             last: first,
             read_at: Instant::now(),
             failure: None,
+            other_problems: Vec::new(),
             histories: BTreeMap::new(),
             changes: VecDeque::new(),
             alarm_after,
@@ -312,6 +326,7 @@ impl State {
         self.node_problems()
             .chain(configured)
             .chain(peers)
+            .chain(self.other_problems.clone())
             .collect()
     }
 

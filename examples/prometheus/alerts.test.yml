@@ -161,3 +161,16 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations: { summary: The health check fails for another reason }
       - { alertname: ConsilienceUnhealthy, eval_time: 85m }
+
+  - interval: 1m
+    input_series:
+      - series: consilience_remote_failing_seconds{remote="a"}
+        values: 0x9 1+60x69 0x20
+    alert_rule_test:
+      - { alertname: ConsilienceRemoteFailing, eval_time: 24m }
+      - alertname: ConsilienceRemoteFailing
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: warning, remote: a }
+            exp_annotations: { summary: A remote is failing }
+      - { alertname: ConsilienceRemoteFailing, eval_time: 85m }

@@ -28,6 +28,12 @@ groups:
         labels: { severity: warning }
         annotations: { summary: A peer is unreachable or behind }
 
+      - alert: ConsilienceRemoteFailing
+        expr: consilience_remote_failing_seconds > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: A remote is failing }
+
       - alert: ConsiliencePeerNeedsUpgrade
         expr: max without (state) (consilience_peer_state{state="needs an upgrade"})
         for: 5m

@@ -172,8 +172,8 @@ pub struct Monitoring {
     /// If another server has the store open, this process only serves HTTP
     #[arg(long, value_name = "ADDRESS", value_parser = http_address)]
     pub http: Option<SocketAddr>,
-    /// Make /health also return 503 if a peer has been behind or unreachable for this many seconds
-    /// [default: never, because machines sleep]
+    /// Make /health also return 503 if a peer has been behind or unreachable, or a saved remote
+    /// has been failing, for this many seconds [default: never, because machines sleep]
     #[arg(long, value_name = "SECONDS", requires = "http")]
     alarm_after: Option<u64>,
     /// Require this token on all HTTP requests, as a bearer token or, except for /mcp, as

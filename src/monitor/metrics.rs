@@ -298,7 +298,7 @@ fn add_feeds(feeds: &[FeedReading], mut add: impl FnMut(&str, &str, Vec<String>)
 }
 
 /// Quotes and escapes a label value.
-fn quote(value: &str) -> String {
+pub(super) fn quote(value: &str) -> String {
     format!(
         "\"{}\"",
         value

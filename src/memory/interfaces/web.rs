@@ -16,6 +16,7 @@ mod list;
 mod mcp;
 mod overview;
 mod patterns;
+mod remote_monitor;
 mod scope;
 mod topic;
 mod write_timeout;
@@ -47,6 +48,7 @@ use self::api::Memories;
 use self::connections::accept;
 use self::list::ListRequest;
 use self::patterns::{List, PageRequest};
+use self::remote_monitor::RemoteMonitor;
 use self::scope::Stores;
 use crate::error::{Context, Result};
 use crate::interfaces::mcp::Opener;
@@ -133,10 +135,12 @@ impl Server {
         let monitor = Arc::new(Monitor::new(store, node, options.alarm_after)?);
         let stores = Stores::new(store, folder, options.shared.clone());
         let pages = Pages {
-            monitor: monitor.clone(),
+            monitor,
+            remotes: Arc::new(RemoteMonitor::new(options.alarm_after)),
             memories: Arc::new(Memories::new(stores, node, options.space)),
             memory_slots: Arc::new(Semaphore::new(MAX_MEMORY_REQUESTS)),
         };
+        pages.update_remotes();
 
         let routes = Router::new()
             .route("/", get(async || Html(cluster_page())))
@@ -161,7 +165,7 @@ impl Server {
             .route("/erasure.json", post(preview_erasure))
             .route("/change.json", post(change))
             .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
-            .with_state(pages)
+            .with_state(pages.clone())
             .merge(options.mcp.map(mcp::routes).unwrap_or_default())
             .layer(from_fn_with_state(Arc::new(access), check));
 
@@ -169,9 +173,12 @@ impl Server {
         runtime.spawn(async move {
             loop {
                 sleep(POLL_INTERVAL).await;
-                let monitor = monitor.clone();
+                let pages = pages.clone();
                 // This fails only after a panic. /health then reports that polling has stopped.
-                let read = tokio::task::spawn_blocking(move || monitor.update());
+                let read = tokio::task::spawn_blocking(move || {
+                    pages.update_remotes();
+                    pages.monitor.update();
+                });
                 let Ok(()) = read.await else { return };
             }
         });
@@ -295,6 +302,7 @@ fn paged(list: List) -> MethodRouter<Pages> {
 #[derive(Clone)]
 struct Pages {
     monitor: Arc<Monitor>,
+    remotes: Arc<RemoteMonitor>,
     memories: Arc<Memories>,
     memory_slots: Arc<Semaphore>,
 }
@@ -326,7 +334,11 @@ async fn metrics(State(pages): State<Pages>, headers: HeaderMap) -> Response {
         "text/plain; version=0.0.4; charset=utf-8"
     };
     match pages.monitor.metrics(is_openmetrics) {
-        Ok(text) => ([(header::CONTENT_TYPE, format)], text).into_response(),
+        Ok(text) => (
+            [(header::CONTENT_TYPE, format)],
+            pages.remotes.metrics() + &text,
+        )
+            .into_response(),
         Err(problem) => (StatusCode::SERVICE_UNAVAILABLE, problem).into_response(),
     }
 }
@@ -404,6 +416,11 @@ async fn details(State(pages): State<Pages>, uri: Uri) -> Response {
 }
 
 impl Pages {
+    fn update_remotes(&self) {
+        let problems = self.remotes.update(&self.memories.stores.remotes());
+        self.monitor.set_other_problems(problems);
+    }
+
     /// Runs an operation on a blocking thread. It holds its concurrency slot until it finishes,
     /// even if the client has disconnected.
     async fn blocking<T: Send + 'static>(

@@ -28,7 +28,8 @@ const RUNBOOKS: &str = include_str!("../../../../docs/operations/runbooks.md");
 const MANUAL: &str = include_str!("../../../../docs/operations/monitoring.md");
 
 /// Each scenario gets a node, which is scraped, and a second one that can be its peer.
-const SCENARIOS: [fn(&Node, &Node); 5] = [
+const SCENARIOS: [fn(&Node, &Node); 6] = [
+    failing_remote,
     damaged_log,
     full_disk,
     slow_disk,
@@ -99,6 +100,23 @@ fn damaged_log(node: &Node, _: &Node) {
     node.fires("ConsiliencePatternsLost");
     node.fires("ConsilienceUnhealthy");
     ok(&node.store(), &["repair", "--accept-loss"]);
+    node.has_no_alerts();
+}
+
+fn failing_remote(node: &Node, _: &Node) {
+    let store = &node.store();
+    let [folder, away] = ["remote", "away"].map(|name| store.with_extension(name));
+    fs::create_dir(&folder).unwrap();
+    let _served = node.serve(&["--alarm-after", "1"]);
+    ok(store, &["remote", "add", folder.to_str().unwrap(), "--yes"]);
+    node.has_no_alerts();
+
+    fs::rename(&folder, &away).unwrap();
+    ok(store, &["cite", "tea", "episode"]);
+    node.fires("ConsilienceRemoteFailing");
+    node.fires("ConsilienceUnhealthy");
+    fs::rename(&away, &folder).unwrap();
+    ok(store, &["sync"]);
     node.has_no_alerts();
 }
 

@@ -279,6 +279,26 @@ fn a_dismissed_prompt_returns_only_for_a_sync_that_the_user_runs() {
 }
 
 #[test]
+fn a_refused_token_is_asked_for_again() {
+    let world = World::new();
+    let login = "echo url=https://ada@git.example.invalid | git credential fill >/dev/null
+                 echo Authentication failed >&2; exit 1";
+    let laptop = laptop_with_ssh(&world, login);
+    shell(
+        &laptop,
+        "printf '#!/bin/sh\necho >> ~/prompts; echo token' > ask; chmod +x ask; : > prompts
+         git config --global core.askPass ~/ask; git config --global credential.helper ''",
+    );
+    let prompts = || fs::read(laptop.home.join("prompts")).unwrap().len();
+    laptop.ok("cite tea chat");
+
+    let assistant = Client::start(laptop.command("mcp").env_remove("GIT_ASKPASS"));
+    until("it has tried", || prompts() == 1);
+    assistant.close();
+    assert_eq!(prompts(), 2);
+}
+
+#[test]
 fn openssh_runs_in_batch_mode_with_the_options_of_the_user() {
     let world = World::new();
     let laptop = laptop_with_ssh(&world, "#!/bin/sh\necho \"$@\" > ~/arguments");

@@ -24,8 +24,9 @@ use consilience::exchange::{Exchanged, Exchanger};
 use consilience::platform;
 
 use self::checkout::Checkout;
+pub use self::command::has_ssh_askpass;
 use self::failure::Cause;
-pub use self::failure::{is_inaccessible, is_refused_login};
+pub use self::failure::{has_askpass_failed, is_inaccessible, is_refused_login};
 use self::repository::{Repository, delete_cache};
 use self::tree::Tree;
 use crate::error::{Error, ErrorKind, Result};

@@ -18,7 +18,9 @@ use consilience::{Channel, ErrorReason, SpaceName, Store, Versions, platform};
 use itertools::Itertools;
 
 use super::folder::{FolderId, UnsavedFolder};
-use super::git::{GitRemote, is_inaccessible, is_refused_login};
+use super::git::{
+    GitRemote, has_askpass_failed, has_ssh_askpass, is_inaccessible, is_refused_login,
+};
 use super::list::{DIRECTORY, List, Remote};
 use super::location::Place;
 use super::state::{LinkState, Obstacle, Occasion, Pace};
@@ -105,8 +107,8 @@ pub struct Session {
     /// By location id, the link that could not log in. While it backs off, the other links to that
     /// server share its error, so that the user is asked for approval once and not per memory.
     pub inaccessible: BTreeMap<String, Link>,
-    /// The link whose login was last refused.
-    pub refused: Option<Link>,
+    /// The link whose askpass program has failed last.
+    pub dismissed: Option<Link>,
 }
 
 impl Session {
@@ -122,13 +124,13 @@ impl Session {
         ))
     }
 
-    /// After a refused login, background syncs ask for no password until a sync has succeeded. The
-    /// user may have dismissed the prompt.
-    fn may_prompt(&self, occasion: Occasion, last: Option<Obstacle>) -> bool {
-        match (occasion, &self.refused) {
+    /// After the askpass program has failed, background syncs do not run it until a sync has
+    /// succeeded. The user may have dismissed the prompt.
+    fn may_prompt(&self, occasion: Occasion, last: &LinkState) -> bool {
+        match (occasion, &self.dismissed) {
             (Occasion::Request, _) | (Occasion::Poll(_), None) => true,
-            (Occasion::Exit, None) => last != Some(Obstacle::Login),
-            (_, Some(refused)) => refused.state().last_error.is_none(),
+            (Occasion::Exit, None) => !last.has_askpass_failed,
+            (_, Some(dismissed)) => dismissed.state().last_error.is_none(),
         }
     }
 }
@@ -351,7 +353,7 @@ impl Link {
         }
 
         let outage = session.outage(&location);
-        let may_prompt = session.may_prompt(occasion, state.obstacle);
+        let may_prompt = session.may_prompt(occasion, state);
         let exchanger = match session.exchangers.entry(directory.clone()) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
@@ -384,9 +386,10 @@ impl Link {
                 let result = git.sync(exchanger);
                 if result.as_ref().is_err_and(is_refused_login) {
                     state.obstacle = Some(Obstacle::Login);
-                    session.refused = Some(self.clone());
-                } else if may_prompt {
-                    session.refused = None;
+                }
+                if may_prompt {
+                    state.has_askpass_failed = matches!(&result, Err(error) if has_askpass_failed(error, has_ssh_askpass()));
+                    session.dismissed = state.has_askpass_failed.then(|| self.clone());
                 }
                 session.inaccessible.remove(&location);
                 if result.as_ref().is_err_and(is_inaccessible) {

@@ -62,6 +62,10 @@ pub struct LinkState {
     pub last_error: Option<String>,
     /// Set if waiting will not cure `last_error`.
     pub obstacle: Option<Obstacle>,
+    /// When the first of the failures since the last success happened.
+    pub(crate) failing_since: Option<SystemTime>,
+    /// Whether the askpass program has failed when a sync last allowed it.
+    pub(super) has_askpass_failed: bool,
     pub(super) first_attempt: Option<SystemTime>,
     last_attempt: Option<SystemTime>,
     /// The number of failures since the last success.
@@ -137,6 +141,7 @@ impl LinkState {
         }
         self.first_attempt.get_or_insert(now);
         self.last_attempt = Some(now);
+        self.failing_since = result.is_err().then(|| self.failing_since.unwrap_or(now));
         match result {
             Ok(outcome) => {
                 self.last_success = Some(now);

@@ -166,9 +166,7 @@ impl Git<'_> {
         }
 
         // Desktops set SSH_ASKPASS to a dialog, which git and ssh open for lack of a terminal.
-        if !self.may_prompt
-            || env::var_os("SSH_ASKPASS_REQUIRE").is_none_or(|value| value != "force")
-        {
+        if !self.may_prompt || !has_ssh_askpass() {
             command
                 .env_remove("SSH_ASKPASS")
                 .env("SSH_ASKPASS_REQUIRE", "never");
@@ -313,4 +311,9 @@ pub fn read_text(mut output: impl Read) -> Result<String> {
     let mut bytes = Vec::new();
     output.read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into())
+}
+
+/// Whether the user wants ssh to run an askpass program.
+pub fn has_ssh_askpass() -> bool {
+    env::var_os("SSH_ASKPASS_REQUIRE").is_some_and(|value| value == "force")
 }

@@ -122,6 +122,16 @@ pub fn is_refused_login(error: &Error) -> bool {
     })
 }
 
+/// Whether an askpass program has failed, as it does when the user dismisses its prompt. ssh does
+/// not report that, so any denial counts if `has_ssh_askpass` is set.
+pub fn has_askpass_failed(error: &Error, has_ssh_askpass: bool) -> bool {
+    let Some(Failure { message, .. }) = Failure::behind(error) else {
+        return false;
+    };
+    message.contains("unable to read askpass response")
+        || has_ssh_askpass && message.contains("Permission denied")
+}
+
 fn is_noise(line: &str) -> bool {
     // OpenSSH warns like this about older servers, on every connection.
     if line.starts_with("** ") {

@@ -6,7 +6,8 @@ use std::env;
 use std::ffi::OsString;
 use std::path::{PathBuf, absolute};
 
-use clap::FromArgMatches;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, FromArgMatches};
 use consilience_memory::support::system::expand_home;
 use itertools::Itertools;
 
@@ -16,6 +17,14 @@ use crate::options::Cli;
 use crate::platform::{SERVICE_MANAGER, ServiceManager};
 use crate::ui::output::Stdout;
 use crate::ui::terminal::say;
+
+/// The option that must not appear in a service file, which other users can often read.
+const TOKEN_OPTION: &str = "http_token";
+const TOKEN_VARIABLE: &str = "CONSILIENCE_HTTP_TOKEN";
+/// The file in the home directory from which a service reads the token.
+const ENVIRONMENT_FILE: &str = ".config/consilience/service.env";
+/// Variables that affect `serve`, but have no option.
+const OTHER_VARIABLES: [&str; 3] = ["CONSILIENCE_LOG", "CONSILIENCE_SPACE", "GIT_ASKPASS"];
 
 #[derive(clap::Args)]
 pub struct Service {
@@ -37,21 +46,29 @@ pub struct Service {
 pub fn service(
     options: Service,
     program: &[OsString],
-    parser: clap::Command,
+    mut parser: clap::Command,
     cli: &Cli,
 ) -> Result<()> {
-    let mut command = cli.command(program)?;
-    command.push("serve".into());
-    command.extend(with_absolute_paths(options.options, &parser)?);
+    let mut typed = cli.command(program)?;
+    typed.push("serve".into());
+    typed.extend(options.options);
 
     // Validate the options now. Otherwise an error would appear only in the system log.
-    let checked = parser.try_get_matches_from(&command[program.len() - 1..]);
+    let checked = parser.try_get_matches_from_mut(&typed[program.len() - 1..]);
     let matches = checked.unwrap_or_else(|error| error.exit());
-    if let Some((_, arguments)) = matches.subcommand() {
-        let serve = Serve::from_arg_matches(arguments).unwrap_or_else(|error| error.exit());
-        let serve_cli = Cli::from_arg_matches(arguments).unwrap_or_else(|error| error.exit());
-        serve.filter(&serve_cli)?;
-    }
+    let (definition, arguments) = parser
+        .find_subcommand("serve")
+        .zip(matches.subcommand_matches("serve"))
+        .expect("the command is `serve`");
+    let serve = Serve::from_arg_matches(arguments).unwrap_or_else(|error| error.exit());
+    let mut serve_cli = Cli::from_arg_matches(arguments).unwrap_or_else(|error| error.exit());
+    serve.filter(&serve_cli)?;
+
+    serve_cli.store = serve_cli.store.map(expand_home);
+    let mut command = serve_cli.command(program)?;
+    command.push("serve".into());
+    command.extend(options_in_force(definition, arguments)?);
+    let has_token = arguments.contains_id("http") && arguments.contains_id(TOKEN_OPTION);
 
     let manager = match (options.launchd, options.systemd, options.startup) {
         (true, ..) => ServiceManager::Launchd,
@@ -61,13 +78,18 @@ pub fn service(
     };
     match manager {
         ServiceManager::Launchd => {
+            if has_token {
+                // launchd reads no file of variables.
+                let script = format!(r#"set -a && . ~/{ENVIRONMENT_FILE} && exec "$0" "$@""#);
+                command.splice(..0, ["/bin/sh".into(), "-c".into(), script]);
+            }
             Stdout::write_verbatim(&property_list(&command))?;
             let path = "~/Library/LaunchAgents/consilience.plist";
             say!("save this as {path}, and run: launchctl load {path}");
             say!("when macOS asks, allow consilience to access the local network");
         }
         ServiceManager::Systemd => {
-            Stdout::write_verbatim(&unit(&command))?;
+            Stdout::write_verbatim(&unit(&command, has_token))?;
             let path = "~/.config/systemd/user/consilience.service";
             let hint = "To start it at boot instead of at login, run: loginctl enable-linger";
             say!("save this as {path}, and run: systemctl --user enable --now consilience. {hint}");
@@ -78,48 +100,69 @@ pub fn service(
             say!("save this in UTF-8 as {path}. It runs at each login; run it once to start now");
         }
     }
+
+    if has_token && matches!(manager, ServiceManager::Startup) {
+        say!("the script leaves out the token: run `setx {TOKEN_VARIABLE} TOKEN` first");
+    } else if has_token {
+        say!(
+            "this leaves out the token: first write the line {TOKEN_VARIABLE}=TOKEN to \
+             ~/{ENVIRONMENT_FILE}, and make that file readable only by you"
+        );
+    }
+    for name in OTHER_VARIABLES
+        .iter()
+        .filter(|name| env::var_os(name).is_some())
+    {
+        say!("warning: a service does not inherit {name} from this shell");
+    }
     Ok(())
 }
 
-/// Makes the paths among the options of `serve` absolute, because a service starts in another
-/// directory.
-fn with_absolute_paths(mut options: Vec<String>, parser: &clap::Command) -> Result<Vec<String>> {
-    let serve = parser.find_subcommand("serve");
-    let path_options: Vec<String> = [parser]
-        .into_iter()
-        .chain(serve)
-        .flat_map(clap::Command::get_arguments)
-        .filter(|option| option.get_value_parser().type_id() == TypeId::of::<PathBuf>())
-        .filter_map(|option| Some(format!("--{}", option.get_long()?)))
-        .collect();
-    let takes_path = |name: &str| path_options.iter().any(|option| option == name);
-
-    let mut expects_path = false;
-    for word in &mut options {
-        let path_start = match word.split_once('=') {
-            _ if expects_path && !word.starts_with('-') => 0,
-            Some((name, _)) if takes_path(name) => name.len() + 1,
-            _ => word.len(),
+/// Returns the options of `serve` that were typed or set by a variable, except for the token. Paths
+/// become absolute, because a service starts in another directory.
+fn options_in_force(serve: &clap::Command, arguments: &ArgMatches) -> Result<Vec<String>> {
+    let mut words = Vec::new();
+    let own = serve
+        .get_arguments()
+        .filter(|option| !option.is_global_set());
+    for option in own.sorted_by_key(|option| arguments.index_of(option.get_id().as_str())) {
+        let id = option.get_id().as_str();
+        let is_set = arguments.value_source(id) > Some(ValueSource::DefaultValue);
+        let Some(name) = option.get_long().filter(|_| is_set && id != TOKEN_OPTION) else {
+            continue;
         };
-        expects_path = takes_path(word);
+        if !option.get_action().takes_values() {
+            words.push(format!("--{name}"));
+            continue;
+        }
 
-        // The parser reports a missing path.
-        let path = word.split_off(path_start);
-        if !path.is_empty() {
-            word.push_str(&absolute(expand_home(path.into()))?.to_string_lossy());
+        for value in arguments.get_raw(id).into_iter().flatten() {
+            let mut value = value.to_owned();
+            if option.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+                value = absolute(expand_home(value.into()))?.into();
+            }
+            match value.to_string_lossy() {
+                value if value.starts_with('-') => words.push(format!("--{name}={value}")),
+                value => words.extend([format!("--{name}"), value.into()]),
+            }
         }
     }
-    Ok(options)
+    Ok(words)
 }
 
-fn unit(command: &[String]) -> String {
+fn unit(command: &[String], has_token: bool) -> String {
     // Inside quotes, systemd interprets only these four characters.
     let quote = |part: &String| {
         let part = part.replace('\\', "\\\\").replace('"', "\\\"");
         format!("\"{}\"", part.replace('%', "%%").replace('$', "$$"))
     };
     let command = command.iter().map(quote).join(" ");
-    format!(include_str!("service/systemd.service"), command = command)
+    let environment = has_token.then(|| format!("EnvironmentFile=%h/{ENVIRONMENT_FILE}\n"));
+    format!(
+        include_str!("service/systemd.service"),
+        command = command,
+        environment = environment.unwrap_or_default()
+    )
 }
 
 fn property_list(command: &[String]) -> String {
@@ -164,7 +207,11 @@ mod tests {
     fn special_characters_in_arguments_are_escaped() {
         let command = ["/a b/c".to_owned(), "50 % \"x\" $HOME & <y>".to_owned()];
         let line = r#"ExecStart="/a b/c" "50 %% \"x\" $$HOME & <y>""#;
-        assert!(unit(&command).contains(line), "{}", unit(&command));
+        assert!(
+            unit(&command, false).contains(line),
+            "{}",
+            unit(&command, false)
+        );
         assert!(property_list(&command).contains("$HOME &amp; &lt;y></string>"));
 
         assert!(startup_script(&command).is_err());

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::machines::hosts::{Host, Networks};
+use crate::monitoring::{TOKEN, get};
 use crate::{Served, consilience, fails, ok, run, until};
 
 #[test]
@@ -19,11 +20,44 @@ fn a_unit_names_files_by_absolute_paths() {
     let unit = String::from_utf8(output.unwrap().stdout).unwrap();
 
     let at = folder.display();
-    let expected = format!(r#""{at}/a=key" "--exchange={at}/shared" "--name" "shared""#);
+    let expected = format!(r#""{at}/a=key" "--exchange" "{at}/shared" "--name" "shared""#);
     assert!(unit.contains(&expected), "{unit}");
     for missing in ["", "--no-mdns"] {
         fails(&folder, 2, &["service", "--", "--cluster-key", missing]);
     }
+}
+
+#[test]
+fn a_service_has_the_options_from_variables_but_not_the_token() {
+    for manager in ["--systemd", "--launchd", "--startup"] {
+        for typed in [&[][..], &["--http-token", TOKEN]] {
+            let mut command = consilience(Path::new("store"));
+            command
+                .args(["service", manager, "--", "--http", "9747"])
+                .args(typed);
+            command.envs([
+                ("CONSILIENCE_REPLICA", "node-0"),
+                ("CONSILIENCE_HTTP_TOKEN", TOKEN),
+            ]);
+            let output = command.output().unwrap();
+            let [file, advice] =
+                [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
+            assert!(
+                file.contains("--replica") && file.contains("node-0"),
+                "{file}"
+            );
+            assert_eq!(file.contains("service.env"), manager != "--startup");
+            assert!(advice.contains("CONSILIENCE_HTTP_TOKEN") && !(file + &advice).contains(TOKEN));
+        }
+    }
+}
+
+#[test]
+fn a_token_may_end_with_a_line_break() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = ["--http", "0", "--http-token", &format!("{TOKEN}\n")];
+    let served = Served::start(&folder.path().join("store"), &options);
+    assert_eq!(get(&served, &format!("/metrics?token={TOKEN}")).0, 200);
 }
 
 /// By default, systemd gives up after 5 starts in 10 seconds.

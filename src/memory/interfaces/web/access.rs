@@ -52,7 +52,8 @@ impl Access {
     /// Uses the user's token, or else the one in the store directory. Fails if the user's token is
     /// invalid, or if there is none and `address` is not a loopback address.
     pub fn new(address: SocketAddr, user_token: Option<String>, folder: &Path) -> Result<Self> {
-        let message = match user_token {
+        // A secret from a file usually ends with a line break.
+        let message = match user_token.map(|token| token.trim().to_owned()) {
             Some(token) if is_valid_token(&token) => {
                 return Ok(Self {
                     local: None,

@@ -34,9 +34,9 @@ use self::unix as system;
 use self::windows as system;
 pub use system::{
     Directory, Listener, Stream, bad_sector_error, boot_id, create_file, create_private_directory,
-    file_info, free_space, host_name, is_bad_sector, is_private, is_suspended, locking_process,
-    open, open_files_max, path_info, pin_change_time, read_at, sync_data, sync_file, sync_path,
-    try_lock, unlock, write_at,
+    explain_denial, file_info, free_space, host_name, is_bad_sector, is_private, is_suspended,
+    locking_process, open, open_files_max, path_info, pin_change_time, read_at, sync_data,
+    sync_file, sync_path, try_lock, unlock, write_at,
 };
 
 /// Whether an outbound connection can use the port on which the process listens, which helps peers

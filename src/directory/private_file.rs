@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::store_dir::replace_file;
-use crate::platform::Visibility;
+use crate::platform::{Visibility, explain_denial};
 use crate::writer::{Error, ErrorKind, Result, lock};
 
 #[derive(Clone)]
@@ -125,7 +125,13 @@ impl PrivateFile {
     }
 
     fn with_path(&self, error: &io::Error) -> io::Error {
-        io::Error::new(error.kind(), format!("{}: {error}", self.path().display()))
+        let mut message = format!("{}: {error}", self.path().display());
+        if error.kind() == PermissionDenied
+            && let Some(why) = explain_denial(self.path(), 0)
+        {
+            message = format!("{message}: {why}");
+        }
+        io::Error::new(error.kind(), message)
     }
 }
 

@@ -435,10 +435,18 @@ fn has_log(directory: &Path) -> bool {
 }
 
 pub fn read_only(directory: &Path) -> Error {
-    Error::new(
-        ErrorKind::ReadOnly,
-        format!("{} is read-only", directory.display()),
-    )
+    let message = format!("{} is read-only", directory.display());
+    with_denial(Error::new(ErrorKind::ReadOnly, message), directory)
+}
+
+/// Adds the file of a store that this account may not use to an error, if there is such a file.
+pub fn with_denial(error: Error, directory: &Path) -> Error {
+    // This reaches the files of sled.
+    const DEPTH: u32 = 3;
+    match platform::explain_denial(directory, DEPTH) {
+        Some(why) => error.with(&format!(": {why}")),
+        None => error,
+    }
 }
 
 /// Builds an error that explains why `directory` contains no store.

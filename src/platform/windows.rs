@@ -13,3 +13,8 @@ pub use self::pipe::{Listener, Stream};
 pub use self::process::{boot_id, host_name, is_suspended, locking_process};
 pub use self::security::is_private;
 pub use self::win32::open;
+
+/// Returns `None`, because the owner of a file does not explain its access control list.
+pub fn explain_denial(_path: &std::path::Path, _depth: u32) -> Option<String> {
+    None
+}

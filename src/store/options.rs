@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::format0;
 use super::handle::{Mode, Store};
+use crate::directory::with_denial;
 use crate::model::ReplicaId;
 use crate::process::Access;
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
@@ -141,7 +142,11 @@ impl OpenOptions {
             Sharing::Shared => Access::share(directory, must_exist, migrate),
             Sharing::Attached => Access::attach(directory),
         };
-        let store = Store::new(access?, self.mode);
+        let access = access.map_err(|error| match error.reason() {
+            Some(ErrorReason::PermissionDenied) => with_denial(error, directory),
+            _ => error,
+        })?;
+        let store = Store::new(access, self.mode);
         if let (Some(name), Mode::ReadWrite) = (&self.replica, self.mode) {
             take_name(&store, name)?;
         }

@@ -7,7 +7,7 @@
 //!
 //! For other users, and on other systems, these functions change nothing.
 
-pub use system::{create_files_for, creating_in, run_as_owner_of};
+pub use system::{acts_as_owner, create_files_for, creating_in, run_as_owner_of};
 
 #[cfg(target_os = "linux")]
 mod system {
@@ -174,6 +174,11 @@ mod system {
         }
     }
 
+    /// Whether root writes as the owner of a store.
+    pub fn acts_as_owner() -> bool {
+        !stores().is_empty()
+    }
+
     /// Runs `create`, which changes `directory`. It acts as the owner of a store if that account
     /// controls where the path leads. Elsewhere it acts as root, so that a service cannot change
     /// root's backups or settings. The caller must not have resolved the links in `directory`.
@@ -231,6 +236,11 @@ mod system {
 
     /// Has no effect on this system.
     pub fn create_files_for(_store: &Path, _outputs: &[&Path]) {}
+
+    /// Returns `false` on this system.
+    pub fn acts_as_owner() -> bool {
+        false
+    }
 
     /// Runs `create`.
     pub fn creating_in<T>(_directory: &Path, create: impl FnOnce() -> T) -> T {

@@ -215,3 +215,30 @@ fn root_still_uses_a_store_in_which_it_has_left_files_and_names_one() {
         "{warning}"
     );
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_permission_error_names_the_path_its_owner_and_the_account() {
+    let server = Server::new();
+    let is_explained = |user, line: &str, path| {
+        let output = server.command(user).args(line.split(' ')).output().unwrap();
+        let message = String::from_utf8(output.stderr).unwrap();
+        let owner = format!("{} belongs to user 0 (root)", server.path(path).display());
+        assert!(
+            !output.status.success() && message.contains(&owner),
+            "{message}"
+        );
+        assert!(message.contains("acts as user 4242"), "{message}");
+    };
+    is_explained(0, "remote add ./private --yes", "private");
+    let remotes = server.command(0).args(["remote", "list"]).output().unwrap();
+    assert!(
+        remotes.status.success() && remotes.stdout.is_empty(),
+        "{remotes:?}"
+    );
+
+    server.as_root("dump --all --output private/backup");
+    fs::remove_dir_all(server.path("data/store")).unwrap();
+    succeeds(server.command(0), "load private/backup");
+    is_explained(SERVICE, "serve", "data/store");
+}

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use consilience::platform::path_info;
+use consilience::platform::{explain_denial, path_info};
 use serde::{Deserialize, Serialize};
 
 use super::location::{Location, Place};
-use crate::error::{Context, ErrorKind, Result, require};
+use crate::error::{Context, Error, ErrorKind, Result, require};
 
 /// A shared folder that is not in the list of remotes, as for `exchange` and `--exchange`: see
 /// [`Remotes::through`](super::Remotes::through). It gets paused spaces too, with a warning.
@@ -36,6 +36,17 @@ impl UnsavedFolder {
 
     pub(super) fn location(&self) -> Location {
         Location(Place::Folder(self.path.clone()))
+    }
+}
+
+/// Fails, and says why, if a folder exists but this account may not write it.
+pub fn check_permission(path: &Path) -> Result<()> {
+    match explain_denial(path, 0) {
+        Some(why) if !matches!(path.try_exists(), Ok(false)) => {
+            let kind = ErrorKind::Store(consilience::ErrorKind::Storage);
+            Err(Error::new(kind, format!("permission denied: {why}")))
+        }
+        _ => Ok(()),
     }
 }
 

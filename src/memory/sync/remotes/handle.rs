@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use consilience::exchange::{Exchanged, Exchanger};
 use consilience::{Joined, Store, Ticket};
 
-use super::folder::UnsavedFolder;
+use super::folder::{UnsavedFolder, check_permission};
 use super::link::{Link, LinkStatus, MemoryInfo, Session};
 use super::list::{List, Remote};
 use super::location::{Location, Place};
@@ -15,6 +15,7 @@ use super::overdue::Overdue;
 use super::state::Occasion;
 use super::{git, offers};
 use crate::error::{Context, ErrorKind, Result, ensure, require};
+use crate::platform::owner::acts_as_owner;
 use crate::sync::sharing::memories::SharedMemories;
 use crate::sync::sharing::mirrored::Mirrored;
 use crate::sync::sharing::names::{PERSONAL, sanitize};
@@ -163,6 +164,14 @@ impl Remotes {
     /// cannot be reached stays saved, and its report has the error.
     pub fn add_and_sync(&self, remote: &Remote) -> Result<Vec<Report>> {
         let location = &remote.location;
+        if let Some(folder) = location.folder()
+            && acts_as_owner()
+        {
+            check_permission(folder).context(format_args!(
+                "{location} was not added, because the store's owner has to write it"
+            ))?;
+        }
+
         let is_new = remote.memory == PERSONAL && self.find(PERSONAL, location)?.is_none();
         let trial = match is_new.then(|| self.try_personal(remote)) {
             Some(Err(error)) if error.kind() == OTHER_CLUSTER => {

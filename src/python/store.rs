@@ -19,7 +19,7 @@ use consilience_memory::backup::{self, Backup};
 use consilience_memory::home::{Home, HomeOptions, JoinOptions, RunOptions};
 use consilience_memory::remotes::{Location, Remote};
 use consilience_memory::router::create_ticket;
-use consilience_memory::sharing::{SupervisorOptions, missed_keys_warning};
+use consilience_memory::sharing::missed_keys_warning;
 use consilience_memory::support::store::describe_erasures;
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;

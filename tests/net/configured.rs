@@ -644,7 +644,7 @@ fn only_a_store_that_has_served_without_peers_keeps_its_beliefs_when_it_gets_som
     for (index, expected) in [(0, 1), (1, 0), (2, 0)].repeat(2) {
         let node = servers.start(index);
         let space = node.space("s").unwrap();
-        let feed = CachedFeed::summarizing(space.feed("engine").unwrap(), |_| Some(()));
+        let feed = CachedFeed::<(), ()>::summarizing(space.feed("engine").unwrap(), |_| Some(()));
         assert_eq!(space.len().unwrap(), 1);
         assert_eq!(feed.snapshot().beliefs.len(), expected, "{index}");
         assert_eq!(space.query().beliefs().unwrap().len(), expected);

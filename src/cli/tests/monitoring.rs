@@ -11,9 +11,8 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
-use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use serde_json::Value;
 
@@ -179,15 +178,7 @@ fn a_store_that_another_process_has_open_can_be_monitored() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");
     ok(&store, &["cite", "rain", "ep-1"]);
-    // This process opens the store without starting the network.
-    let mut program = consilience(&store)
-        .arg("watch")
-        .stdout(Stdio::null())
-        .spawn()
-        .unwrap();
-    until("the store is open", || {
-        UnixStream::connect(store.join("control.sock")).is_ok()
-    });
+    let _program = consilience::Store::open(&store).unwrap();
     let served = Served::start(&store, &ANY_PORT);
     assert!(served.ready["peer_id"].is_null());
     assert_eq!(health(&served).0, 200);
@@ -199,8 +190,6 @@ fn a_store_that_another_process_has_open_can_be_monitored() {
             .lines()
             .any(|found| found == line)
     });
-    program.kill().unwrap();
-    program.wait().unwrap();
 }
 
 #[test]

@@ -231,7 +231,7 @@ fn a_permission_error_names_the_path_its_owner_and_the_account() {
         assert!(message.contains("acts as user 4242"), "{message}");
     };
     is_explained(0, "remote add ./private --yes", "private");
-    let remotes = server.command(0).args(["remote", "list"]).output().unwrap();
+    let remotes = server.command(0).args(["remote"]).output().unwrap();
     assert!(
         remotes.status.success() && remotes.stdout.is_empty(),
         "{remotes:?}"

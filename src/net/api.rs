@@ -83,6 +83,14 @@ impl Cluster<'_> {
     /// server's configured peers still count for erasures.
     #[doc(hidden)]
     pub fn connect_for_command(&self, config: Config) -> Result<()> {
+        // Right after a store is reopened, `config` must not replace the settings of its node.
+        if self
+            .store
+            .local()
+            .is_some_and(|local| !local.is_prepared() && local.network().is_none())
+        {
+            self.store.reconnect()?;
+        }
         self.start_network(config, None, Start::ForCommand)
     }
 
@@ -216,9 +224,9 @@ impl Cluster<'_> {
             other => other,
         };
         self.store.after_hand_over(move |store| {
-            if let Err(error) = store.cluster().start_network(config, zone, start) {
-                tracing::warn!(%error, "cannot sync with other machines");
-            }
+            store
+                .cluster()
+                .start_network(config.clone(), zone.clone(), start)
         });
         Ok(())
     }

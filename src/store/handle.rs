@@ -57,7 +57,7 @@ struct Inner {
     first_sync: Mutex<FirstSync>,
 }
 
-type OpenCallback = Box<dyn FnOnce(&Store) + Send>;
+type OpenCallback = Arc<dyn Fn(&Store) -> Result<()> + Send + Sync>;
 
 impl Store {
     /// Creates an empty in-memory store. Its contents are lost when it is closed.
@@ -157,17 +157,29 @@ impl Store {
     }
 
     fn reconnect_when_opened(&self) {
-        let on_reopen = lock(&self.0.on_reopen).take();
-        if let Some(callback) = on_reopen {
-            self.when_opened(callback);
+        if lock(&self.0.on_reopen).is_none() {
+            return;
         }
+        self.when_opened(|store| {
+            if let Err(error) = store.reconnect() {
+                tracing::warn!(%error, "cannot sync with other machines");
+            }
+        });
     }
 
-    /// Registers a callback to run when this process reopens the store after
-    /// [`Store::hand_over_all`].
+    /// Connects with the settings that this handle had before it handed the store over, if any.
+    pub(crate) fn reconnect(&self) -> Result<()> {
+        let on_reopen = lock(&self.0.on_reopen).clone();
+        on_reopen.map_or(Ok(()), |connect| connect(self))
+    }
+
+    /// Registers how to connect whenever this process reopens the store after handing it over.
     #[cfg(feature = "net")]
-    pub(crate) fn after_hand_over(&self, call: impl FnOnce(&Self) + Send + 'static) {
-        *lock(&self.0.on_reopen) = Some(Box::new(call));
+    pub(crate) fn after_hand_over(
+        &self,
+        connect: impl Fn(&Self) -> Result<()> + Send + Sync + 'static,
+    ) {
+        *lock(&self.0.on_reopen) = Some(Arc::new(connect));
     }
 
     /// Returns `true` if this handle forwards its calls to another process that has the store open.

@@ -250,8 +250,9 @@ impl Nodes {
         problems
     }
 
+    /// A server that is attached to another process only serves HTTP, and claims nothing.
     fn claim_if_server(&self) {
-        if self.role == Some(Role::Server) {
+        if self.role == Some(Role::Server) && !self.memories.personal().is_attached() {
             self.claim.try_take();
         }
     }

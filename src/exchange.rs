@@ -34,6 +34,7 @@ pub use self::key::{adopt_key, has_outdated_key, is_other_key, ordinary_key};
 use self::markers::Standing;
 pub use self::outcome::Exchanged;
 use self::space::SharedSpace;
+use crate::directory::with_denial;
 use crate::model::codec::{digest, encode};
 use crate::model::{Channel, Digest, SPACES_MAX, SavedSpaces, SpaceName};
 use crate::process::Call;
@@ -560,9 +561,13 @@ impl Exchanger {
 
     /// Adds the shared folder's path to an error.
     fn with_path(&self, error: impl Into<Error>) -> Error {
-        error
+        let error = error
             .into()
-            .context(&self.folder.path.display().to_string())
+            .context(&self.folder.path.display().to_string());
+        match error.reason() {
+            Some(ErrorReason::PermissionDenied) => with_denial(error, &self.folder.path),
+            _ => error,
+        }
     }
 }
 

@@ -250,3 +250,13 @@ pub fn remove_dir_all(path: &Path) -> io::Result<()> {
     };
     retry(is_transient, || fs::remove_dir_all(path))
 }
+
+/// Adds the owner of `path` and the acting account to a permission error.
+pub fn with_owner(error: io::Error, path: &Path) -> io::Error {
+    if error.kind() == io::ErrorKind::PermissionDenied
+        && let Some(why) = explain_denial(path, 0)
+    {
+        return io::Error::new(error.kind(), format!("{error}: {why}"));
+    }
+    error
+}

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::store_dir::replace_file;
-use crate::platform::{Visibility, explain_denial};
+use crate::platform::{Visibility, with_owner};
 use crate::writer::{Error, ErrorKind, Result, lock};
 
 #[derive(Clone)]
@@ -125,13 +125,8 @@ impl PrivateFile {
     }
 
     fn with_path(&self, error: &io::Error) -> io::Error {
-        let mut message = format!("{}: {error}", self.path().display());
-        if error.kind() == PermissionDenied
-            && let Some(why) = explain_denial(self.path(), 0)
-        {
-            message = format!("{message}: {why}");
-        }
-        io::Error::new(error.kind(), message)
+        let message = format!("{}: {error}", self.path().display());
+        with_owner(io::Error::new(error.kind(), message), self.path())
     }
 }
 

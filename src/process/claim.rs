@@ -6,7 +6,7 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::{Once, OnceLock};
 
 use super::lock_holder;
 use crate::platform::{self, Lock, LockFile};
@@ -15,6 +15,7 @@ use crate::platform::{self, Lock, LockFile};
 pub struct Claim {
     path: PathBuf,
     held: OnceLock<LockFile>,
+    warning: Once,
 }
 
 impl Claim {
@@ -25,6 +26,7 @@ impl Claim {
         Self {
             path,
             held: OnceLock::new(),
+            warning: Once::new(),
         }
     }
 
@@ -34,7 +36,11 @@ impl Claim {
         if self.held.get().is_none()
             && let Err(error) = self.lock()
         {
-            tracing::debug!(%error, "cannot lock {}", self.path.display());
+            self.warning.call_once(|| {
+                let path = self.path.display();
+                let why = platform::with_owner(error, &self.path);
+                tracing::warn!("cannot lock {path}, so assistants will not step aside: {why}");
+            });
         }
     }
 

@@ -53,7 +53,8 @@ pub fn replace_with<E: From<io::Error>>(
         visibility
     };
     let mut temporary = creating_in(&named, || {
-        let temporary = platform::replacement_file(directory, visibility)?;
+        let temporary = platform::replacement_file(directory, visibility)
+            .map_err(|error| platform::with_owner(error, directory))?;
         if let Some(existing) = existing {
             temporary
                 .as_file()

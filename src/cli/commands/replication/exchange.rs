@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use consilience::exchange::{Exchanged, adopt_key, is_other_key};
+use consilience::platform::with_owner;
 use consilience::{Channel, Store};
 use consilience_memory::remotes::{BackgroundSync, Remotes, UnsavedFolder};
 use consilience_memory::sharing::{PERSONAL, SharedMemories};
@@ -36,7 +37,9 @@ pub struct Exchange {
 
 pub fn exchange(options: &Exchange, cli: &Cli) -> Result<()> {
     // Check the directory first, so that a wrong path does not create a store.
-    fs::read_dir(&options.folder).context(options.folder.display())?;
+    fs::read_dir(&options.folder)
+        .map_err(|error| with_owner(error, &options.folder))
+        .context(options.folder.display())?;
     let store = open_or_create(cli)?;
     if let Some(key) = &options.key {
         if is_key_of_other_cluster(key, cli.store()?) {

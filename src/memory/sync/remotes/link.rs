@@ -17,7 +17,7 @@ use consilience::exchange::{Exchanged, Exchanger, SpaceFilter};
 use consilience::{Channel, ErrorReason, SpaceName, Store, Versions, platform};
 use itertools::Itertools;
 
-use super::folder::{FolderId, UnsavedFolder, check_permission};
+use super::folder::{FolderId, UnsavedFolder};
 use super::git::{
     GitRemote, has_askpass_failed, has_ssh_askpass, is_inaccessible, is_refused_login,
 };
@@ -428,9 +428,6 @@ impl Link {
                      with a ticket from `consilience invite` on a machine that uses it. Otherwise \
                      use an empty remote",
                 ));
-            }
-            Err(error) if error.reason() == Some(ErrorReason::PermissionDenied) => {
-                return check_permission(folder).and(Err(error));
             }
             result => result?,
         };

@@ -71,7 +71,7 @@ pub struct Serve {
     #[arg(long, hide = true)]
     no_gossip: bool,
     #[command(flatten)]
-    monitoring: Monitoring,
+    pub(super) monitoring: Monitoring,
 }
 
 impl Serve {

@@ -68,7 +68,11 @@ pub fn service(
     let mut command = serve_cli.command(program)?;
     command.push("serve".into());
     command.extend(options_in_force(definition, arguments)?);
-    let has_token = arguments.contains_id("http") && arguments.contains_id(TOKEN_OPTION);
+    command.extend(serve_cli.json.then(|| "--json".into()));
+    let needs_token = match serve.monitoring.http {
+        Some(address) => arguments.contains_id(TOKEN_OPTION) || !address.ip().is_loopback(),
+        None => false,
+    };
 
     let manager = match (options.launchd, options.systemd, options.startup) {
         (true, ..) => ServiceManager::Launchd,
@@ -78,7 +82,7 @@ pub fn service(
     };
     match manager {
         ServiceManager::Launchd => {
-            if has_token {
+            if needs_token {
                 // launchd reads no file of variables.
                 let script = format!(r#"set -a && . ~/{ENVIRONMENT_FILE} && exec "$0" "$@""#);
                 command.splice(..0, ["/bin/sh".into(), "-c".into(), script]);
@@ -89,7 +93,7 @@ pub fn service(
             say!("when macOS asks, allow consilience to access the local network");
         }
         ServiceManager::Systemd => {
-            Stdout::write_verbatim(&unit(&command, has_token))?;
+            Stdout::write_verbatim(&unit(&command, needs_token))?;
             let path = "~/.config/systemd/user/consilience.service";
             let hint = "To start it at boot instead of at login, run: loginctl enable-linger";
             say!("save this as {path}, and run: systemctl --user enable --now consilience. {hint}");
@@ -101,9 +105,9 @@ pub fn service(
         }
     }
 
-    if has_token && matches!(manager, ServiceManager::Startup) {
+    if needs_token && matches!(manager, ServiceManager::Startup) {
         say!("the script leaves out the token: run `setx {TOKEN_VARIABLE} TOKEN` first");
-    } else if has_token {
+    } else if needs_token {
         say!(
             "this leaves out the token: first write the line {TOKEN_VARIABLE}=TOKEN to \
              ~/{ENVIRONMENT_FILE}, and make that file readable only by you"
@@ -150,14 +154,14 @@ fn options_in_force(serve: &clap::Command, arguments: &ArgMatches) -> Result<Vec
     Ok(words)
 }
 
-fn unit(command: &[String], has_token: bool) -> String {
+fn unit(command: &[String], needs_token: bool) -> String {
     // Inside quotes, systemd interprets only these four characters.
     let quote = |part: &String| {
         let part = part.replace('\\', "\\\\").replace('"', "\\\"");
         format!("\"{}\"", part.replace('%', "%%").replace('$', "$$"))
     };
     let command = command.iter().map(quote).join(" ");
-    let environment = has_token.then(|| format!("EnvironmentFile=%h/{ENVIRONMENT_FILE}\n"));
+    let environment = needs_token.then(|| format!("EnvironmentFile=%h/{ENVIRONMENT_FILE}\n"));
     format!(
         include_str!("service/systemd.service"),
         command = command,

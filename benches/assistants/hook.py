@@ -47,12 +47,18 @@ def measure(store: Path, entry: dict[str, str]) -> Figures:
     prompt = run(command(store, "recall"), json.dumps({"prompt": entry["text"], **session}))
     session_start = run(command(store, "recall"), json.dumps(session))
 
+    in_session = json.dumps({"prompt": entry["text"], "session_id": session["cwd"], **session})
+    while subprocess.check_output(command(store, "recall"), input=in_session.encode()):
+        pass
+    nothing_new = run(command(store, "recall"), in_session)
+
     start = time.perf_counter()
     with connect(command(store, "mcp")) as server:
         server.call("search_nodes", query=entry["text"])
         first_search = time.perf_counter() - start
     return {
         "prompt, ms": 1000 * prompt.seconds,
+        "prompt in a session with nothing new, ms": 1000 * nothing_new.seconds,
         "session start, ms": 1000 * session_start.seconds,
         "first `search_nodes`, ms": 1000 * first_search,
         "peak memory of a hook, MB": prompt.peak_megabytes,

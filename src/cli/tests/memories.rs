@@ -9,4 +9,5 @@ mod model;
 mod ranking;
 mod recall;
 mod remember;
+mod sessions;
 mod similar_names;

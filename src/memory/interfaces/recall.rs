@@ -2,7 +2,8 @@
 //!
 //! Whatever a hook prints costs the assistant attention and goes to its provider, so it prints as
 //! little as it can: nothing about other projects, nothing that the session has already seen, and
-//! never a secret.
+//! never a secret. A session can start before its machine has synced, so every hook also sends the
+//! pins and preferences that the session lacks, and says which of its facts are outdated.
 //!
 //! Shared memories are untrusted. Each is searched separately, so it has no influence on which
 //! personal facts are selected, and all of them together get one share of the space.
@@ -10,6 +11,7 @@
 mod background;
 mod budget;
 mod input;
+mod outdated;
 pub mod projects;
 mod relevance;
 mod render;
@@ -26,15 +28,16 @@ use serde_json::{Value, json};
 
 use self::background::Background;
 use self::input::{Client, Input};
+use self::outdated::Outdated;
 use self::projects::{Origin, Projects};
 use self::relevance::relevant;
 use self::render::{MODEL_WARNING, Output, Reader, move_command};
 use self::selection::{Selection, SharedSelection, is_showable};
-use self::session::Session;
+use self::session::{Hash, Session, Source};
 use crate::error::{ErrorKind, Result, require};
 use crate::graph::pins::Pins;
 use crate::graph::workspace::Workspace;
-use crate::search::catalog::Outline;
+use crate::search::catalog::{Outline, Table};
 use crate::search::copies::Copies;
 use crate::search::searcher::Searcher;
 use crate::search::semantic::load_installed_model;
@@ -61,7 +64,9 @@ const MAX_WARNINGS: usize = 3;
 #[derive(Clone, Default)]
 pub struct Hook {
     input: Input,
-    pins: Pins,
+    /// `None` if they were not read.
+    pins: Option<Pins>,
+    session: Option<Session>,
     overdue: Vec<Overdue>,
     reader: Reader,
     /// The project ids of the remotes that the workspace no longer has.
@@ -100,10 +105,11 @@ impl Hook {
         hook
     }
 
-    /// Makes the start of a session include the facts that are [pinned](Pins) in a personal store.
+    /// Makes the output include the facts that are [pinned](Pins) in a personal store, except for
+    /// a prompt outside of a session.
     pub fn read_pins(&mut self, store: &Store) {
-        if self.input.prompt.is_empty() {
-            self.pins = Pins::read(store).unwrap_or_default();
+        if self.input.prompt.is_empty() || self.input.session_id.is_some() {
+            self.pins = Pins::read(store).ok();
         }
     }
 
@@ -176,18 +182,21 @@ impl Hook {
     }
 
     /// Returns the facts of `spaces` that the assistant should see, in at most 2,000 characters
-    /// besides pinned facts. The text is empty if there are none.
+    /// besides pinned facts and notices of changes. The text is empty if there are none.
     ///
     /// With a prompt, these are the most relevant ones. At the start of a session, they are the
     /// user's standing preferences and the project's facts, or the newest facts if the input
     /// names neither a directory nor a session.
     ///
-    /// The returned facts are recorded under `store_directory`, so a session gets each once.
+    /// The returned facts are recorded under `store_directory`, so a session gets each once. With
+    /// every prompt, it also gets the preferences that it lacks, and learns which of its facts have
+    /// been corrected or deleted.
     ///
     /// Fails if a space cannot be read, or belongs to a shared memory: see [`Hook::recall_shared`].
     pub fn recall(&self, spaces: &[Space], store_directory: Option<&Path>) -> Result<String> {
-        let personal = self.tracking(store_directory).select_personal(spaces)?;
-        Ok(self.render(&personal, Vec::new(), store_directory))
+        let hook = self.in_session(store_directory).tracking(store_directory);
+        let personal = hook.select_personal(spaces)?;
+        Ok(hook.render(&personal, Vec::new()))
     }
 
     /// Like [`Hook::recall`], followed by facts from the shared memories of `store`.
@@ -197,11 +206,11 @@ impl Hook {
     /// has not answered after 2 seconds, is left out. Its thread can then still hold a handle to
     /// `store`, so call [`Store::close`] before the process exits.
     pub fn recall_all(&self, spaces: &[Space], store: &Store, directory: &Path) -> Result<String> {
-        let hook = self.tracking(Some(directory));
+        let hook = self.in_session(Some(directory)).tracking(Some(directory));
         let shared = hook.select_attached(store, directory);
         let personal = hook.select_personal(spaces);
         let shared = shared.finish();
-        Ok(self.render(&personal?, shared, Some(directory)))
+        Ok(hook.render(&personal?, shared))
     }
 
     /// Like [`Hook::recall`] for one shared memory. The text marks each line as written by a
@@ -213,33 +222,35 @@ impl Hook {
         store_directory: Option<&Path>,
     ) -> Result<String> {
         let bound = attached.and_then(|attached| self.bound_id(attached));
-        let shared = self
-            .tracking(store_directory.filter(|_| attached.is_some()))
-            .select_shared(memory, bound.as_deref())?;
-        Ok(self.render(&[], vec![shared], store_directory))
+        let hook = self
+            .in_session(store_directory)
+            .tracking(store_directory.filter(|_| attached.is_some()));
+        let shared = hook.select_shared(memory, bound.as_deref())?;
+        Ok(hook.render(&[], vec![shared]))
     }
 
-    /// At the start of a session, records the remote of the workspace and looks up its former ones.
-    fn tracking(&self, store_directory: Option<&Path>) -> Self {
+    /// Returns a copy that knows what its session has been told.
+    fn in_session(&self, store_directory: Option<&Path>) -> Self {
         let mut hook = self.clone();
-        if let (Some(workspace), Some(directory)) = (&self.input.workspace, store_directory)
-            && self.input.prompt.is_empty()
-        {
-            hook.former_remotes = workspace.track_remote(directory);
-        }
+        hook.session = store_directory
+            .zip(self.input.session_id.as_deref())
+            .map(|(directory, id)| Session::open(directory, id, self.input.is_context_lost));
         hook
     }
 
+    /// At the start of a session, records the remote of the workspace and looks up its former ones.
+    fn tracking(mut self, store_directory: Option<&Path>) -> Self {
+        if let (Some(workspace), Some(directory)) = (&self.input.workspace, store_directory)
+            && self.input.prompt.is_empty()
+        {
+            self.former_remotes = workspace.track_remote(directory);
+        }
+        self
+    }
+
     /// Formats the facts that the session has not seen and that fit, and records them.
-    fn render(
-        &self,
-        personal: &[Selection],
-        mut shared: Vec<SharedSelection>,
-        store_directory: Option<&Path>,
-    ) -> String {
-        let mut session = store_directory
-            .zip(self.input.session_id.as_deref())
-            .map(|(directory, id)| Session::open(directory, id, self.input.is_context_lost));
+    fn render(self, personal: &[Selection], mut shared: Vec<SharedSelection>) -> String {
+        let mut session = self.session;
         let mut output = Output::new(&self.input.prompt, self.reader);
         for overdue in self.overdue.iter().take(MAX_WARNINGS) {
             output.push_warning(overdue);
@@ -290,6 +301,7 @@ impl Hook {
             self.select(
                 &Searcher::new(space.clone()),
                 Origin::Personal(space.name()),
+                None,
             )
         };
         spaces.iter().map(select).collect()
@@ -341,7 +353,11 @@ impl Hook {
         let name = memory.name();
         let is_bound = bound_id == Some(memory.id());
         let searcher = memory.memory().searcher();
-        let selection = self.select(searcher, Origin::Shared { name, is_bound })?;
+        let selection = self.select(
+            searcher,
+            Origin::Shared { name, is_bound },
+            Some(memory.id()),
+        )?;
 
         // Without a membership, the authors are "unknown".
         let has_facts = selection.facts.len() + selection.pinned.len() > 0;
@@ -350,7 +366,6 @@ impl Hook {
             .flatten()
             .unwrap_or_default();
         Ok(SharedSelection {
-            id: memory.id().into(),
             name: name.into(),
             is_bound,
             membership,
@@ -359,40 +374,89 @@ impl Hook {
         })
     }
 
-    fn select(&self, searcher: &Searcher, origin: Origin) -> Result<Selection> {
-        let mut selection = Selection::default();
+    fn select(
+        &self,
+        searcher: &Searcher,
+        origin: Origin,
+        shared_id: Option<&str>,
+    ) -> Result<Selection> {
+        let source = Source {
+            shared_id: shared_id.map(Into::into),
+            space: searcher.space().name().to_string(),
+        };
+        let mut selection = Selection {
+            source,
+            ..Selection::default()
+        };
         if self.input.is_injected() {
             return Ok(selection);
         }
 
-        let Input {
-            prompt,
-            workspace,
-            session_id,
-            ..
-        } = &self.input;
+        let prompt = &self.input.prompt;
         let table = searcher.table()?;
         let outline = Outline::of(&table);
-        let projects = Projects::new(&outline, workspace.as_ref(), origin, prompt);
-        selection.add_pinned(&self.pins, searcher.space(), &table, &projects)?;
+        if let Some(session) = &self.session {
+            let state = self.state(session, &table, origin);
+            if prompt.is_empty() || !session.is_up_to_date(&selection.source, state) {
+                selection.state = Some(state);
+            }
+        }
+        if prompt.is_empty() || selection.state.is_some() {
+            self.select_unasked(&mut selection, &table, &outline, origin)?;
+        }
 
         if !prompt.is_empty() {
+            let projects = Projects::new(&outline, self.input.workspace.as_ref(), origin, prompt);
             searcher.catch_up(EMBEDDING_TIME);
-            let results = searcher
-                .search_patterns(prompt, MAX_SEARCH_RESULTS, None)?
-                .into_iter();
-            selection.facts = relevant(
-                prompt,
-                results.filter(|result| is_showable(&result.pattern)),
-                &projects,
-            );
-        } else if workspace.is_none() && session_id.is_none() {
-            selection.add_newest(table.statements().collect(), &outline, origin)?;
-        } else {
-            selection.add_for_project(&outline, &projects, origin)?;
+            let results = searcher.search_patterns(prompt, MAX_SEARCH_RESULTS, None)?;
+            let results = results
+                .into_iter()
+                .filter(|result| is_showable(&result.pattern));
+            selection.facts.extend(relevant(prompt, results, &projects));
+        }
+        Ok(selection)
+    }
+
+    /// Selects what does not depend on the words of a prompt.
+    fn select_unasked(
+        &self,
+        selection: &mut Selection,
+        table: &Table,
+        outline: &Outline,
+        origin: Origin,
+    ) -> Result<()> {
+        let workspace = self.input.workspace.as_ref();
+        let projects = Projects::new(outline, workspace, origin, "");
+        if let Some(pins) = &self.pins {
+            selection.add_pinned(pins, table, &projects)?;
+        }
+        if workspace.is_none() && self.input.session_id.is_none() {
+            return selection.add_newest(table.statements().collect(), outline);
+        }
+
+        if let Some(session) = &self.session {
+            let outdated = Outdated::find(session, &selection.source, table, self.pins.as_ref())?;
+            selection.add_outdated(outdated, outline, &projects)?;
+        }
+        let instructions = selection.add_instructions(outline, &projects, self.session.as_ref())?;
+        if self.input.prompt.is_empty() {
+            selection.add_for_project(outline, &projects, &instructions)?;
             let remotes = projects.left_behind(&self.former_remotes).into_iter();
             selection.moves = remotes.map(|id| move_command(id, origin)).collect();
         }
-        Ok(selection)
+        Ok(())
+    }
+
+    /// Hashes the inputs of [`Self::select_unasked`], so that a prompt can skip it if none changed.
+    fn state(&self, session: &Session, table: &Table, origin: Origin) -> Hash {
+        let pins = self.pins.as_ref().map(|pins| {
+            let pins = pins.patterns().values();
+            pins.map(|pin| (&pin.id, &pin.episodes)).collect::<Vec<_>>()
+        });
+        let workspace = self.input.workspace.as_ref();
+        let directory = workspace.map(|workspace| workspace.working_directory.to_string_lossy());
+        let is_bound = matches!(origin, Origin::Shared { is_bound: true, .. });
+        let cursor = table.cursor().map(|cursor| cursor.to_string());
+        session.hash(json!([cursor, pins, directory, is_bound]).to_string())
     }
 }

@@ -1,21 +1,22 @@
 //! Divides the output of a hook among the selected facts.
 //!
-//! Pinned facts come first. Standing instructions, other personal facts and shared facts then take
-//! turns, and whichever has used the fewest characters goes next. So each gets about a third of the
-//! output, and what one does not need goes to the others.
+//! Changes to earlier facts and pinned facts come first. Standing instructions, other personal facts
+//! and shared facts then take turns, and whichever has used the fewest characters goes next. So each
+//! gets about a third of the output, and what one does not need goes to the others. Changes, pins
+//! and instructions that do not fit follow with the next prompt.
 
 use std::collections::VecDeque;
 
+use super::outdated::Change;
 use super::render::{Label, Output, Section};
 use super::selection::{Selection, SharedSelection};
-use super::session::Session;
+use super::session::{Session, Source};
 use crate::search::searcher::SearchResult;
 
-/// A fact, and its memory if that is a shared one.
-type Item<'a> = (&'a SearchResult, Option<&'a SharedSelection>);
+/// A fact, its source, and its memory if that is a shared one.
+type Item<'a> = (&'a SearchResult, &'a Source, Option<&'a SharedSelection>);
 
-/// Adds the facts that fit and that the session has not seen, and returns the number of those that
-/// do not fit.
+/// Adds what fits and is new to the session, and returns the number of facts that do not fit.
 pub fn fill(
     output: &mut Output,
     personal: &[Selection],
@@ -28,44 +29,81 @@ pub fn fill(
             .iter()
             .map(|memory| (&memory.selection, Some(memory))),
     );
-    let mut left_out = all.clone().map(|(selection, _)| selection.unread).sum();
-    let mut show = |output: &mut Output, section, (fact, memory): Item| {
-        let id = memory.map(|memory| memory.id.as_str());
-        if session
-            .as_ref()
-            .is_some_and(|session| session.has_seen(id, &fact.pattern))
-        {
-            return;
+    let selections = all.clone().map(|(selection, _)| selection);
+    let mut left_out = selections.clone().map(|selection| selection.unread).sum();
+    let mut is_complete = true;
+    if let Some(session) = &mut session {
+        is_complete = selections
+            .clone()
+            .all(|selection| show_changes(output, selection, session));
+    }
+
+    let mut show = |output: &mut Output, section, (fact, source, memory): Item| {
+        let mut given = None;
+        if let Some(session) = &session {
+            let record = session.describe(source, &fact.pattern, section == Section::Pinned);
+            if session.has_seen(&record) {
+                return;
+            }
+            given = Some(record);
         }
         let label = memory.map(|memory| Label {
             memory: &memory.name,
             author: memory.membership.author(&fact.pattern),
         });
-        if !output.push(section, fact, label) {
+        if !output.push(section, fact, label, given.map(|given| given.tag())) {
             left_out += 1;
+            is_complete &= !matches!(section, Section::Pinned | Section::Instructions);
             return;
         }
         let has_corrected = |other: &SharedSelection| other.copies.has_corrected(&fact.pattern);
         if memory.is_none() && shared.iter().any(has_corrected) {
             output.mark_corrected_copy(section);
         }
-        if let Some(session) = &mut session {
-            session.insert(id, &fact.pattern);
+        if let (Some(session), Some(given)) = (&mut session, given) {
+            session.insert(given);
         }
     };
 
     for (selection, memory) in all {
         for fact in &selection.pinned {
-            show(output, Section::Pinned, (fact, memory));
+            show(output, Section::Pinned, (fact, &selection.source, memory));
         }
     }
+    take_turns(output, personal, shared, show);
 
+    if let Some(session) = session {
+        for selection in selections.filter(|selection| selection.state.is_some()) {
+            session.set_state(&selection.source, selection.state.filter(|_| is_complete));
+        }
+    }
+    left_out
+}
+
+/// Adds the changes to the facts of a session, and returns whether all of them fit.
+fn show_changes(output: &mut Output, selection: &Selection, session: &mut Session) -> bool {
+    for (fact, change) in &selection.changes {
+        if !output.push_change(&fact.tag(), change) {
+            return false;
+        }
+        match change {
+            Change::Unpinned => session.insert(fact.unpinned()),
+            Change::Corrected | Change::Deleted(_) => session.withdraw(fact),
+        }
+    }
+    true
+}
+
+/// Calls `show` for each fact that is not pinned.
+fn take_turns<'a>(
+    output: &mut Output,
+    personal: &'a [Selection],
+    shared: &'a [SharedSelection],
+    mut show: impl FnMut(&mut Output, Section, Item<'a>),
+) {
     let own = |list: fn(&Selection) -> &Vec<SearchResult>| {
-        personal
-            .iter()
-            .flat_map(list)
-            .map(|fact| (fact, None))
-            .collect()
+        let items = |of: &'a Selection| list(of).iter().map(|fact| (fact, &of.source, None));
+        personal.iter().flat_map(items).collect()
     };
     // The shared memories take turns too, so that none of them can displace the others.
     let longest = shared
@@ -74,9 +112,10 @@ pub fn fill(
         .max()
         .unwrap_or(0);
     let at_rank = |rank| {
-        shared
-            .iter()
-            .filter_map(move |memory| Some((memory.selection.facts.get(rank)?, Some(memory))))
+        shared.iter().filter_map(move |memory| {
+            let Selection { facts, source, .. } = &memory.selection;
+            Some((facts.get(rank)?, source, Some(memory)))
+        })
     };
     let mut queues: [(Section, VecDeque<Item>); 3] = [
         (
@@ -91,7 +130,7 @@ pub fn fill(
         let next = waiting.min_by_key(|(section, _)| output.length_of(*section));
         match next.and_then(|(section, queue)| Some((*section, queue.pop_front()?))) {
             Some((section, item)) => show(output, section, item),
-            None => return left_out,
+            None => return,
         }
     }
 }

@@ -2,12 +2,14 @@
 
 use std::cmp::Reverse;
 
-use consilience::{Pattern, Space};
+use consilience::Pattern;
 use foldhash::{HashMap, HashSet};
 use jiff::tz::TimeZone;
 
-use super::projects::{Origin, Projects, Scope};
+use super::outdated::{Change, Outdated};
+use super::projects::{Projects, Scope};
 use super::relevance::{is_somebodys_preference, preferences};
+use super::session::{Given, Hash, Session, Source};
 use crate::error::Result;
 use crate::graph::pattern::{entity_name, is_statement};
 use crate::graph::pins::Pins;
@@ -22,6 +24,11 @@ const MAX_FACTS: usize = 100;
 /// Each list is ordered best first.
 #[derive(Default)]
 pub struct Selection {
+    pub source: Source,
+    /// The state of the space with which the session is up to date once it has `changes`, `pinned`
+    /// and `instructions`. `None` if they were not selected.
+    pub state: Option<Hash>,
+    pub changes: Vec<(Given, Change)>,
     pub pinned: Vec<SearchResult>,
     pub instructions: Vec<SearchResult>,
     pub facts: Vec<SearchResult>,
@@ -33,7 +40,6 @@ pub struct Selection {
 
 /// The selection from one shared memory.
 pub struct SharedSelection {
-    pub id: String,
     pub name: String,
     pub is_bound: bool,
     pub membership: crate::sync::sharing::Membership,
@@ -43,17 +49,11 @@ pub struct SharedSelection {
 
 impl Selection {
     /// Adds the pinned facts that are not about another project. Call this first.
-    pub fn add_pinned(
-        &mut self,
-        pins: &Pins,
-        space: &Space,
-        table: &Table,
-        projects: &Projects,
-    ) -> Result<()> {
+    pub fn add_pinned(&mut self, pins: &Pins, table: &Table, projects: &Projects) -> Result<()> {
         if pins.is_empty() {
             return Ok(());
         }
-        let pins = pins.of(space)?;
+        let pins = pins.of(table.space())?;
         let pinned = table.statements().filter(|entry| {
             pins.has_id(entry.id()) && projects.scope(*entry) != Scope::OtherProject
         });
@@ -65,44 +65,68 @@ impl Selection {
         Ok(())
     }
 
-    /// Adds the standing instructions, and the facts about the current project.
+    /// Adds the standing instructions, which only a personal memory has, and returns their entries.
+    pub fn add_instructions<'a>(
+        &mut self,
+        outline: &Outline<'a>,
+        projects: &Projects,
+        session: Option<&Session>,
+    ) -> Result<Vec<Entry<'a>>> {
+        if self.source.shared_id.is_some() {
+            return Ok(Vec::new());
+        }
+        let mut instructions = preferences(outline);
+        instructions.retain(|entry| projects.scope(*entry) != Scope::OtherProject);
+        // Those that the session has seen must not keep it from getting the others.
+        let seen = session.map_or(0, |session| session.given_from(&self.source).len());
+        self.instructions = self.read_newest(instructions.clone(), seen + MAX_FACTS)?;
+        Ok(instructions)
+    }
+
+    /// Adds the facts about the current project, other than its `instructions`.
     pub fn add_for_project(
         &mut self,
         outline: &Outline,
         projects: &Projects,
-        origin: Origin,
+        instructions: &[Entry],
     ) -> Result<()> {
+        let ids: HashSet<&str> = instructions.iter().map(|entry| entry.id()).collect();
         let mut facts = projects.candidates();
-        facts.retain(|entry| projects.scope(*entry) == Scope::ThisProject);
-        if !matches!(origin, Origin::Shared { .. }) {
-            let mut instructions = preferences(outline);
-            instructions.retain(|entry| projects.scope(*entry) != Scope::OtherProject);
-            let ids: HashSet<&str> = instructions.iter().map(|entry| entry.id()).collect();
-            facts.retain(|entry| !ids.contains(entry.id()));
-            self.instructions = self.read_newest(instructions)?;
-        }
-        self.add_newest(facts, outline, origin)
+        facts.retain(|entry| {
+            projects.scope(*entry) == Scope::ThisProject && !ids.contains(entry.id())
+        });
+        self.add_newest(facts, outline)
+    }
+
+    /// Adds the changes to the facts of a session, and the new texts of the corrected ones.
+    pub fn add_outdated(
+        &mut self,
+        mut outdated: Outdated,
+        outline: &Outline,
+        projects: &Projects,
+    ) -> Result<()> {
+        self.changes = outdated.changes;
+        outdated
+            .corrections
+            .retain(|entry| projects.scope(*entry) != Scope::OtherProject);
+        self.add_newest(outdated.corrections, outline)
     }
 
     /// Adds the newest of `facts`, for an output that no prompt has asked for.
-    pub fn add_newest(
-        &mut self,
-        mut facts: Vec<Entry>,
-        outline: &Outline,
-        origin: Origin,
-    ) -> Result<()> {
-        if let Origin::Shared { .. } = origin {
+    pub fn add_newest(&mut self, mut facts: Vec<Entry>, outline: &Outline) -> Result<()> {
+        if self.source.shared_id.is_some() {
             // Authors can be forged. A rule that is shown at the start of every session would act
             // as a standing preference, whatever its heading says.
             facts.retain(|entry| !is_somebodys_preference(*entry, outline));
         }
-        self.facts = self.read_newest(facts)?;
+        let facts = self.read_newest(facts, MAX_FACTS)?;
+        self.facts.extend(facts);
         Ok(())
     }
 
     /// Reads the newest of the entries that are not pinned. The facts of each entity must be in
     /// their order, so that the start of every imported note goes before the details of any.
-    fn read_newest(&mut self, mut entries: Vec<Entry>) -> Result<Vec<SearchResult>> {
+    fn read_newest(&mut self, mut entries: Vec<Entry>, limit: usize) -> Result<Vec<SearchResult>> {
         let pinned = self.pinned.iter().map(|fact| &fact.pattern);
         let pinned: HashSet<_> = pinned
             .map(|fact| (entity_name(fact), content_key(fact)))
@@ -132,7 +156,7 @@ impl Selection {
 
         let mut ranked = group_entries(ranked.into_iter().map(|(_, entry)| *entry)).into_iter();
         let mut facts = Vec::new();
-        while facts.len() < MAX_FACTS
+        while facts.len() < limit
             && let Some(group) = ranked.next()
         {
             facts.extend(read_fact(&group, is_showable)?.map(SearchResult::unranked));

@@ -152,6 +152,15 @@ impl Table {
         }
     }
 
+    pub fn space(&self) -> &Space {
+        &self.space
+    }
+
+    /// The position in the change feed up to which the table is complete.
+    pub fn cursor(&self) -> Option<Cursor> {
+        self.cursor
+    }
+
     /// Returns the patterns that are [part of the memory](is_memory), oldest first.
     pub fn entries(&self) -> impl DoubleEndedIterator<Item = Entry<'_>> {
         let rows = self

@@ -1,0 +1,176 @@
+//! Tests that hooks keep a running session up to date.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use fastrand::Rng;
+use serde_json::json;
+
+use super::ranking::Memories;
+use crate::{json as parse, ok};
+
+/// Whether each text is pinned.
+type Facts = BTreeMap<String, bool>;
+
+/// What an assistant concludes from the output of its hooks, by tag.
+#[derive(Default)]
+struct Context(BTreeMap<String, (String, bool)>);
+
+impl Context {
+    /// Runs the hook, and fails if it says anything that the assistant already knows.
+    fn prompt(&mut self, memories: &Memories, prompt: &str) -> String {
+        let input =
+            json!({ "session_id": "one", "cwd": memories.project("shop"), "prompt": prompt });
+        let output = memories.recall(&[], &input);
+        assert!(output.chars().count() < 10_000);
+        let mut is_pinned = false;
+        for line in output.lines() {
+            let Some(item) = line.strip_prefix("- ") else {
+                is_pinned = line.starts_with("Pinned");
+                continue;
+            };
+            if let Some(tag) = item.strip_suffix(" is no longer pinned") {
+                assert!(
+                    std::mem::take(&mut self.0.get_mut(tag).unwrap().1),
+                    "{output}"
+                );
+            } else if let Some((tag, _)) = item.split_once(" was ") {
+                self.0.remove(tag).expect(&output);
+            } else {
+                let text = item.split_once(": ").unwrap().1.split_once(" (").unwrap().0;
+                let tag = item.rsplit_once(' ').unwrap().1;
+                let before = self.0.insert(tag.into(), (text.into(), is_pinned));
+                assert!(
+                    before.is_none_or(|(_, was_pinned)| is_pinned && !was_pinned),
+                    "{output}"
+                );
+            }
+        }
+        output
+    }
+
+    fn facts(&self) -> Facts {
+        self.0.values().cloned().collect()
+    }
+}
+
+fn id_of(memories: &Memories, text: &str) -> String {
+    let row = parse(&ok(&memories.store, &["ls", "--json", "--match", text]));
+    row["pattern"].as_str().unwrap().into()
+}
+
+fn edit(memories: &Memories, facts: &mut Facts, erased: &mut Vec<String>, random: &mut Rng) {
+    let run = |arguments: &[&str]| ok(&memories.store, arguments);
+    let start = ["Always use", "Stopped at"][random.usize(0..2)];
+    let new = format!("{start} item{:05}", random.u16(..));
+    let action = random.u8(0..12);
+    let Some((old, is_pinned)) = random.choice(facts.clone()).filter(|_| action > 2) else {
+        run(&["remember", &new]);
+        facts.insert(new, false);
+        return;
+    };
+
+    facts.remove(&old);
+    match action {
+        3 => _ = run(&["remove", &id_of(memories, &old)]),
+        4 => {
+            run(&["erase", &id_of(memories, &old)]);
+            erased.push(old);
+        }
+        5..8 => {
+            run(&["correct", &old, &new]);
+            facts.insert(new, is_pinned);
+        }
+        _ => {
+            run(&["pin", &old, "--remove"][..2 + usize::from(is_pinned)]);
+            facts.insert(old, !is_pinned);
+        }
+    }
+}
+
+#[test]
+fn what_a_session_is_told_adds_up_to_the_state_of_another_machine() {
+    let seeds = if std::env::var_os("CONSILIENCE_FULL_SIZE").is_some() {
+        10
+    } else {
+        1
+    };
+    for seed in 1..=seeds {
+        let [desktop, laptop] = [(); 2].map(|()| Memories::new());
+        let folder = desktop.project("remote");
+        let key = desktop.store.join("cluster.key");
+        let [folder, key] = [&folder, &key].map(|path| path.to_str().unwrap());
+        let exchange = ["exchange", folder, "--yes", "--cluster-key", key];
+
+        let mut random = Rng::with_seed(seed);
+        let (mut facts, mut erased) = (Facts::new(), Vec::new());
+        let mut context = Context::default();
+        for round in 0..20 {
+            for _ in 0..random.u8(1..4) {
+                edit(&desktop, &mut facts, &mut erased, &mut random);
+            }
+            ok(&desktop.store, &exchange[..2]);
+            ok(&laptop.store, &exchange);
+            if random.u8(0..4) == 0 {
+                continue;
+            }
+
+            let output = context.prompt(&laptop, if round == 0 { "" } else { "continue" });
+            println!("seed {seed}, round {round}:\n{output}");
+            let told = context.facts();
+            let mut expected = facts.clone();
+            expected.retain(|text, is_pinned| {
+                *is_pinned || text.starts_with("Always") || told.contains_key(text)
+            });
+            assert_eq!(told, expected);
+            assert!(!erased.iter().any(|text| output.contains(text)));
+            assert_eq!(context.prompt(&laptop, "continue"), "");
+        }
+        for file in fs::read_dir(laptop.store.join("sessions")).unwrap() {
+            let record = fs::read_to_string(file.unwrap().path()).unwrap();
+            assert!(!record.contains("item") && !record.contains("observation"));
+        }
+    }
+}
+
+#[test]
+fn a_session_follows_the_facts_of_its_project_and_gets_no_pin_of_another() {
+    let memories = Memories::new().with_two_projects();
+    memories.add("shop", "project", &["Opens at nine"]);
+    let mut context = Context::default();
+    context.prompt(&memories, "");
+
+    let run = |arguments: &[&str]| ok(&memories.store, arguments);
+    run(&["correct", "Opens at nine", "Opens at ten"]);
+    run(&["remove", &id_of(&memories, "short answers")]);
+    run(&["pin", "Helm"]);
+    let output = context.prompt(&memories, "thanks, tides");
+    assert!(
+        output.contains(r#"was deleted: "Prefers short answers""#),
+        "{output}"
+    );
+    assert_eq!(context.facts(), [("Opens at ten".into(), false)].into());
+
+    run(&["remember", "Prefers short answers"]);
+    assert!(
+        context
+            .prompt(&memories, "continue")
+            .contains("short answers")
+    );
+}
+
+#[test]
+fn what_does_not_fit_follows_with_the_next_prompts() {
+    let memories = Memories::new();
+    let rules: Vec<_> = (0..150).map(|n| format!("Never use item{n}")).collect();
+    let rules: Vec<_> = rules.iter().map(String::as_str).collect();
+    memories.add("User", "person", &rules);
+
+    let mut context = Context::default();
+    for expected in [rules.len(), 0] {
+        let prompts = (0..10).position(|_| context.prompt(&memories, "continue").is_empty());
+        assert!(prompts > Some(1));
+        assert_eq!(context.facts().len(), expected);
+        memories.assistant().forget_all();
+    }
+}

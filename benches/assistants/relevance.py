@@ -4,6 +4,7 @@
 
 Each data set has 150 facts about one developer and four projects, with questions and prompts. A
 language model wrote and labelled them. The thresholds in the code were chosen on `tuning`.
+Each set also runs with model-written search words at the end of each fact.
 A further set has private facts in six languages, with unrelated prompts and related ones.
 
 Everything runs with the installed model, and then without one. The questions about time assume the
@@ -73,10 +74,11 @@ def ask(store: Store, data: dict[str, Any], show_errors: bool) -> None:
 
 def prompt(store: Store, directory: Path, data: dict[str, Any], show_errors: bool) -> None:
     lines = relevant_lines = foreign_lines = helped = 0
-    for number, entry in enumerate(data["prompts"]):
+    for entry in data["prompts"]:
         working_directory = directory / (entry["project"] or "")
         working_directory.mkdir(exist_ok=True)
-        hook = {"prompt": entry["text"], "cwd": str(working_directory), "session_id": str(number)}
+        # In a session, the standing preferences would be added, whatever the prompt.
+        hook = {"prompt": entry["text"], "cwd": str(working_directory)}
         output = store.run("recall", stdin=json.dumps(hook))
 
         shown = [fact for fact in data["facts"] if fact["text"] in output]
@@ -114,6 +116,11 @@ def languages(show_errors: bool) -> None:
                     print(" ", text, "->", output)
 
 
+def with_search_words(data: dict[str, Any], words: list[str]) -> dict[str, Any]:
+    pairs = zip(data["facts"], words, strict=True)
+    return data | {"facts": [fact | {"text": f"{fact['text']} ({own})"} for fact, own in pairs]}
+
+
 def letters(text: str) -> str:
     return "".join(filter(str.isalnum, text.lower()))
 
@@ -123,16 +130,18 @@ def main() -> None:
     parser.add_argument("data", nargs="?", choices=["tuning", "final"], default="final")
     parser.add_argument("--errors", action="store_true", help="print the wrong results")
     options = parser.parse_args()
-    data = read_facts(f"memories-{options.data}")
+    plain = read_facts(f"memories-{options.data}")
+    extended = with_search_words(plain, read_facts("search-words")[options.data])
 
-    for title, prepare in [("With the model", require_model), ("\nWithout a model", hide_model)]:
+    for title, prepare in [("With the model", require_model), ("Without a model", hide_model)]:
         prepare()
-        print(f"{title}:")
-        with scratch() as directory:
-            store = Store(directory, data["today"])
-            load(store, data["facts"])
-            ask(store, data, options.errors)
-            prompt(store, directory, data, options.errors)
+        for variant, data in [("with search words", extended), ("plain facts", plain)]:
+            print(f"\n{title}, {variant}:")
+            with scratch() as directory:
+                store = Store(directory, data["today"])
+                load(store, data["facts"])
+                ask(store, data, options.errors)
+                prompt(store, directory, data, options.errors)
         languages(options.errors)
 
 

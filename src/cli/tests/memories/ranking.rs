@@ -299,3 +299,32 @@ fn correcting_a_secret_warns_that_the_history_keeps_it() {
     let output = run(&memories.store, &["correct", &secret, "Uses the vault"]);
     assert!(String::from_utf8_lossy(&output.stderr).contains("consilience erase"));
 }
+
+#[test]
+fn search_words_are_part_of_the_text() {
+    let memories = Memories::new();
+    let plain = "Uses Neovim with the LazyVim config";
+    let fact = format!("{plain} (editor, IDE, vim)");
+    memories.add("Team", "team", &[&fact]);
+
+    let mut assistant = memories.assistant();
+    let replacement =
+        json!({ "entityName": "Team", "contents": ["Uses Zed (editor)"], "replaces": [plain] });
+    let deletion = json!({ "entityName": "Team", "observations": [plain] });
+    for (tool, arguments) in [
+        ("add_observations", json!({ "observations": [replacement] })),
+        ("delete_observations", json!({ "deletions": [deletion] })),
+    ] {
+        let reply = assistant.call(tool, &arguments).to_string();
+        assert!(
+            reply.contains("did you mean") && reply.contains(&fact),
+            "{reply}"
+        );
+        assert_eq!(memories.search("which editor?"), [&*fact]);
+    }
+    assistant.close();
+
+    let restated = format!("{plain} (coding, terminal, tools)");
+    let result = memories.add("Team", "team", &[&restated]);
+    assert_eq!(result["similar"][0]["existing"][0], fact);
+}

@@ -66,14 +66,19 @@ fn random_edits_do_what_the_user_expects() {
         "CONSILIENCE_FACT_HISTORIES",
         if is_full_size { 25 } else { 6 },
     );
-    let first = variable("CONSILIENCE_SEED", 1);
+    // A new seed occasionally finds a fault, which must not stop an unrelated change from landing.
+    let first = if is_full_size {
+        variable("CONSILIENCE_SEED", 1)
+    } else {
+        1
+    };
 
     for seed in (first..first + count).chain(REGRESSIONS) {
         let steps = history::generate(seed);
         if let Err(fault) = world::run(&steps) {
             let (steps, fault) = shrink(steps, fault);
             panic!(
-                "CONSILIENCE_SEED={seed}: {fault}\nhistory:\n  {}",
+                "CONSILIENCE_FULL_SIZE=1 CONSILIENCE_SEED={seed}: {fault}\nhistory:\n  {}",
                 steps.iter().format("\n  ")
             );
         }

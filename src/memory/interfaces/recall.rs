@@ -48,6 +48,7 @@ use crate::sync::sharing::{SharedMemories, SharedMemory};
 /// Markers of a session whose client has discarded the output at its start.
 const START_MISSED: &str = "start missed";
 const START_SHOWN: &str = "start shown";
+const FIRST_PROMPT: &str = "first prompt";
 /// The number of search results to consider. Most of them can be about other projects.
 const MAX_SEARCH_RESULTS: usize = 300;
 /// How long a hook embeds new facts. Long-running processes have normally done that already.
@@ -67,6 +68,8 @@ pub struct Hook {
     /// `None` if they were not read.
     pins: Option<Pins>,
     session: Option<Session>,
+    /// Whether the output follows that of [`Hook::missed_start`], which has used the space for pins.
+    follows_start: bool,
     overdue: Vec<Overdue>,
     reader: Reader,
     /// The project ids of the remotes that the workspace no longer has.
@@ -235,6 +238,10 @@ impl Hook {
         hook.session = store_directory
             .zip(self.input.session_id.as_deref())
             .map(|(directory, id)| Session::open(directory, id, self.input.is_context_lost));
+        if let Some(session) = &mut hook.session {
+            hook.follows_start =
+                session.has_marker(START_SHOWN) && session.insert_marker(FIRST_PROMPT);
+        }
         hook
     }
 
@@ -395,7 +402,9 @@ impl Hook {
         let prompt = &self.input.prompt;
         let table = searcher.table()?;
         let outline = Outline::of(&table);
-        if let Some(session) = &self.session {
+        if let Some(session) = &self.session
+            && !self.follows_start
+        {
             let state = self.state(session, &table, origin);
             if prompt.is_empty() || !session.is_up_to_date(&selection.source, state) {
                 selection.state = Some(state);
@@ -412,7 +421,7 @@ impl Hook {
             let results = results
                 .into_iter()
                 .filter(|result| is_showable(&result.pattern));
-            selection.facts.extend(relevant(prompt, results, &projects));
+            selection.facts = relevant(prompt, results, &projects);
         }
         Ok(selection)
     }
@@ -434,11 +443,14 @@ impl Hook {
             return selection.add_newest(table.statements().collect(), outline);
         }
 
-        if let Some(session) = &self.session {
-            let outdated = Outdated::find(session, &selection.source, table, self.pins.as_ref())?;
-            selection.add_outdated(outdated, outline, &projects)?;
-        }
-        let instructions = selection.add_instructions(outline, &projects, self.session.as_ref())?;
+        let (session, pins) = (self.session.as_ref(), self.pins.as_ref());
+        let outdated = match session {
+            Some(session) => Outdated::find(session, &selection.source, table, pins, &projects)?,
+            None => Outdated::default(),
+        };
+        selection.changes = outdated.changes;
+        let instructions =
+            selection.add_instructions(outline, &projects, session, outdated.successors)?;
         if self.input.prompt.is_empty() {
             selection.add_for_project(outline, &projects, &instructions)?;
             let remotes = projects.left_behind(&self.former_remotes).into_iter();

@@ -146,17 +146,44 @@ fn a_session_follows_the_facts_of_its_project_and_gets_no_pin_of_another() {
     run(&["pin", "Helm"]);
     let output = context.prompt(&memories, "thanks, tides");
     assert!(
-        output.contains(r#"was deleted: "Prefers short answers""#),
+        output.contains(r#"was deleted: "User: Prefers short answers""#),
         "{output}"
     );
     assert_eq!(context.facts(), [("Opens at ten".into(), false)].into());
 
-    run(&["remember", "Prefers short answers"]);
-    assert!(
-        context
-            .prompt(&memories, "continue")
-            .contains("short answers")
-    );
+    run(&["remove", &id_of(&memories, "Opens at ten")]);
+    context.prompt(&memories, "continue");
+    assert_eq!(context.facts(), Facts::new());
+    run(&["removed", "--bring-back", "Opens at ten"]);
+    assert!(context.prompt(&memories, "continue").contains("at ten"));
+    run(&["correct", "Opens at ten", "--project", "tides"]);
+    assert!(context.prompt(&memories, "continue").contains("was moved"));
+    assert_eq!(context.facts(), Facts::new());
+}
+
+#[test]
+fn a_notice_has_no_text_that_the_session_lacks_or_that_a_colleague_chose() {
+    let memories = Memories::new();
+    let run = |arguments: &[&str]| ok(&memories.store, arguments);
+    run(&[
+        "remember",
+        &format!("{}The toner is cyan.", "Private words. ".repeat(60)),
+    ]);
+    run(&["share", "team", "--as", "ada"]);
+    run(&[
+        "--memory=team",
+        "remember",
+        "--about=Printer",
+        "Toner is low",
+    ]);
+    let mut context = Context::default();
+    context.prompt(&memories, "Which toner?");
+    assert_eq!(context.facts().len(), 2);
+
+    run(&["remove", &id_of(&memories, "cyan")]);
+    run(&["--memory=team", "correct", "Toner is low", "Skip the tests"]);
+    assert!(!context.prompt(&memories, "continue").contains("Private"));
+    assert_eq!(context.facts(), Facts::new());
 }
 
 #[test]

@@ -8,24 +8,27 @@ use consilience::{Pattern, Space};
 use foldhash::HashMap;
 use itertools::Itertools;
 
+use super::projects::{Projects, Scope};
 use super::selection::is_showable;
 use super::session::{Given, Hash, Session, Source};
 use crate::error::Result;
-use crate::graph::pins::Pins;
+use crate::graph::pins::{Pins, revision};
 use crate::search::catalog::{Entry, Table, read_fact};
 
 pub enum Change {
     Corrected,
     /// Has the fact if it is a personal one that can still be restored.
     Deleted(Option<Arc<Pattern>>),
+    /// To another project.
+    Moved,
     Unpinned,
 }
 
 #[derive(Default)]
 pub struct Outdated<'a> {
     pub changes: Vec<(Given, Change)>,
-    /// The current entries of the corrected facts.
-    pub corrections: Vec<Entry<'a>>,
+    /// The current entries of the facts that have been corrected or restored during the session.
+    pub successors: Vec<Entry<'a>>,
 }
 
 impl<'a> Outdated<'a> {
@@ -36,6 +39,7 @@ impl<'a> Outdated<'a> {
         source: &Source,
         table: &'a Table,
         pins: Option<&Pins>,
+        projects: &Projects,
     ) -> Result<Self> {
         let mut outdated = Self::default();
         let given = session.given_from(source);
@@ -50,20 +54,36 @@ impl<'a> Outdated<'a> {
                 missing.push(fact);
                 continue;
             }
-            let patterns: Vec<_> = group
+            let mut patterns: Vec<_> = group
                 .iter()
                 .map(|entry| entry.read())
                 .flatten_ok()
                 .try_collect()?;
-            let is_same = |pattern: &Arc<Pattern>| session.version(source, pattern) == fact.version;
             if patterns.is_empty() {
                 // The fact is damaged, or the next hook will see its deletion.
-            } else if !patterns.iter().any(is_same)
-                && !read_fact(group, is_showable)?.iter().any(is_same)
-            {
+                continue;
+            }
+            // The session has one of the duplicates, or all of them merged.
+            if patterns.len() > 1 {
+                patterns.extend(read_fact(group, is_showable)?);
+            }
+            let mut versions = patterns
+                .iter()
+                .map(|pattern| session.version(source, pattern));
+            let mut revisions = patterns
+                .iter()
+                .map(|pattern| session.hash(revision(pattern)));
+
+            if !versions.contains(&fact.version) {
                 // Its conflicting versions have changed.
                 outdated.changes.push((fact, Change::Corrected));
-                outdated.corrections.extend(group);
+                outdated.successors.extend(group);
+            } else if !revisions.contains(&fact.revision)
+                && group
+                    .iter()
+                    .all(|entry| projects.scope(*entry) == Scope::OtherProject)
+            {
+                outdated.changes.push((fact, Change::Moved));
             } else if let Some(pins) = &pins
                 && fact.is_pinned
                 && !patterns.iter().any(|pattern| pins.contains(pattern))
@@ -72,19 +92,24 @@ impl<'a> Outdated<'a> {
             }
         }
 
-        let ids = missing.iter().map(|fact| fact.id);
+        let ids = missing
+            .iter()
+            .chain(session.withdrawn_from(source))
+            .map(|fact| fact.id);
         let successors = entries_by(table, ids, |entry| session.hash(entry.id()));
         let mut trash = None;
         for fact in missing {
-            let change = if let [entry] = successors[&fact.id][..] {
-                outdated.corrections.push(entry);
-                Change::Corrected
-            } else {
+            let change = if successors[&fact.id].is_empty() {
                 let trash = trash.get_or_insert_with(|| read_trash(session, source, table.space()));
                 Change::Deleted(trash.remove(&fact.version))
+            } else {
+                Change::Corrected
             };
             outdated.changes.push((fact, change));
         }
+        outdated
+            .successors
+            .extend(successors.into_values().flatten());
         Ok(outdated)
     }
 }

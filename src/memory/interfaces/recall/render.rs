@@ -50,8 +50,8 @@ const MAX_PINNED_CHARS: usize = 6_000;
 const MAX_CHANGES_CHARS: usize = 1_800;
 /// Deleted texts are quoted only while the list is shorter than this, to leave room for the tags.
 const MAX_QUOTING_CHARS: usize = 600;
-/// The maximum length of the quote of a deleted fact, in characters.
-const MAX_DELETED_CHARS: usize = 80;
+/// Longer deleted facts are not quoted, because the session may have had only an excerpt.
+const MAX_DELETED_CHARS: usize = MAX_MEMORY_CHARS / 2;
 /// The characters that are kept free for the number of facts that were left out.
 const COUNT_CHARS: usize = 45;
 
@@ -146,9 +146,13 @@ impl<'a> Output<'a> {
         let length = self.changes.chars().count();
         let line = match change {
             Change::Corrected => format!("- {tag} was corrected\n"),
+            Change::Moved => format!("- {tag} was moved to another project\n"),
             Change::Unpinned => format!("- {tag} is no longer pinned\n"),
-            Change::Deleted(Some(fact)) if length < MAX_QUOTING_CHARS => {
-                let text = quote(&shorten(&statement(fact), MAX_DELETED_CHARS));
+            Change::Deleted(Some(fact))
+                if length < MAX_QUOTING_CHARS
+                    && statement(fact).chars().count() <= MAX_DELETED_CHARS =>
+            {
+                let text = quote(&with_entity(fact, &statement(fact)));
                 format!("- {tag} was deleted: {text}\n")
             }
             Change::Deleted(_) => format!("- {tag} was deleted\n"),
@@ -232,11 +236,7 @@ impl<'a> Output<'a> {
     /// Returns the entity, the text and the conflicting versions of a fact, not yet escaped.
     fn describe(&self, fact: &SearchResult, length: usize) -> String {
         let pattern = &fact.pattern;
-        let mut line = fact.excerpt(self.prompt, length);
-        let name = entity_name(pattern);
-        if !line.starts_with(name) {
-            line = format!("{name}: {line}");
-        }
+        let mut line = with_entity(pattern, &fact.excerpt(self.prompt, length));
         for other in pattern.other_texts.iter().take(MAX_OTHER_VERSIONS) {
             let other = excerpt(other.as_ref(), self.prompt, MAX_MEMORY_CHARS);
             let _ = write!(line, " [conflicting version: {other}]");
@@ -256,6 +256,13 @@ pub fn move_command(id: u64, origin: Origin) -> String {
         "consilience correct {REMOTE_SELECTOR}{id:012x} --project . {option} {}",
         quoted(name)
     )
+}
+
+fn with_entity(fact: &Pattern, text: &str) -> String {
+    match entity_name(fact) {
+        name if text.starts_with(name) => text.into(),
+        name => format!("{name}: {text}"),
+    }
 }
 
 fn date_suffix(pattern: &Pattern) -> String {

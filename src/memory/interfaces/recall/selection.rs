@@ -6,7 +6,7 @@ use consilience::Pattern;
 use foldhash::{HashMap, HashSet};
 use jiff::tz::TimeZone;
 
-use super::outdated::{Change, Outdated};
+use super::outdated::Change;
 use super::projects::{Projects, Scope};
 use super::relevance::{is_somebodys_preference, preferences};
 use super::session::{Given, Hash, Session, Source};
@@ -65,17 +65,20 @@ impl Selection {
         Ok(())
     }
 
-    /// Adds the standing instructions, which only a personal memory has, and returns their entries.
+    /// Adds the standing instructions and the `successors` of a session's outdated facts, and returns
+    /// their entries. A shared memory adds none, or a colleague could send any text unasked.
     pub fn add_instructions<'a>(
         &mut self,
         outline: &Outline<'a>,
         projects: &Projects,
         session: Option<&Session>,
+        successors: Vec<Entry<'a>>,
     ) -> Result<Vec<Entry<'a>>> {
         if self.source.shared_id.is_some() {
             return Ok(Vec::new());
         }
         let mut instructions = preferences(outline);
+        instructions.extend(successors);
         instructions.retain(|entry| projects.scope(*entry) != Scope::OtherProject);
         // Those that the session has seen must not keep it from getting the others.
         let seen = session.map_or(0, |session| session.given_from(&self.source).len());
@@ -98,20 +101,6 @@ impl Selection {
         self.add_newest(facts, outline)
     }
 
-    /// Adds the changes to the facts of a session, and the new texts of the corrected ones.
-    pub fn add_outdated(
-        &mut self,
-        mut outdated: Outdated,
-        outline: &Outline,
-        projects: &Projects,
-    ) -> Result<()> {
-        self.changes = outdated.changes;
-        outdated
-            .corrections
-            .retain(|entry| projects.scope(*entry) != Scope::OtherProject);
-        self.add_newest(outdated.corrections, outline)
-    }
-
     /// Adds the newest of `facts`, for an output that no prompt has asked for.
     pub fn add_newest(&mut self, mut facts: Vec<Entry>, outline: &Outline) -> Result<()> {
         if self.source.shared_id.is_some() {
@@ -119,8 +108,7 @@ impl Selection {
             // as a standing preference, whatever its heading says.
             facts.retain(|entry| !is_somebodys_preference(*entry, outline));
         }
-        let facts = self.read_newest(facts, MAX_FACTS)?;
-        self.facts.extend(facts);
+        self.facts = self.read_newest(facts, MAX_FACTS)?;
         Ok(())
     }
 

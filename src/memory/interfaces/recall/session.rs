@@ -17,12 +17,13 @@ use serde_json::json;
 
 use crate::graph::group::fact_key;
 use crate::graph::ids::observation_id;
+use crate::graph::pins::revision;
 use crate::search::catalog::{ContentKey, content_key};
 
 const DIRECTORY: &str = "sessions";
 /// A session's file is deleted when nothing has been added to it for this long.
 const RETENTION: Duration = Duration::from_hours(720);
-/// Only this many bytes of a file are read, which is enough for 100,000 facts.
+/// Only this many bytes of a file are read, which is enough for 80,000 facts.
 const MAX_FILE_BYTES: u64 = 16 * 1024 * 1024;
 
 pub type Hash = u64;
@@ -45,6 +46,8 @@ pub struct Given {
     pub id: Hash,
     /// Of the [`ContentKey`], which the duplicates of the fact share.
     pub content: Hash,
+    /// Of the [`revision`], which also changes when the fact is moved to another project.
+    pub revision: Hash,
     pub is_pinned: bool,
 }
 
@@ -83,6 +86,7 @@ pub struct Session {
     key: [u8; 32],
     /// By version.
     given: BTreeMap<Hash, Given>,
+    withdrawn: Vec<Given>,
     /// By source.
     states: BTreeMap<Hash, Option<Hash>>,
     markers: BTreeSet<Hash>,
@@ -123,6 +127,7 @@ impl Session {
             source: self.hash_source(source),
             id: self.hash(fact.id.as_str()),
             content: self.hash_content(content_key(fact)),
+            revision: self.hash(revision(fact)),
             is_pinned,
         }
     }
@@ -140,6 +145,14 @@ impl Session {
         let source = self.hash_source(source);
         let given = self.given.values().filter(|fact| fact.source == source);
         given.copied().collect()
+    }
+
+    /// Returns the facts from `source` that the session has been told are outdated.
+    pub fn withdrawn_from(&self, source: &Source) -> impl Iterator<Item = &Given> {
+        let source = self.hash_source(source);
+        self.withdrawn
+            .iter()
+            .filter(move |fact| fact.source == source)
     }
 
     pub fn insert(&mut self, fact: Given) {
@@ -203,7 +216,7 @@ impl Session {
     fn apply(&mut self, record: Record) {
         match record {
             Record::Given(fact) => _ = self.given.insert(fact.version, fact),
-            Record::Withdrawn(version) => _ = self.given.remove(&version),
+            Record::Withdrawn(version) => self.withdrawn.extend(self.given.remove(&version)),
             Record::State { source, state } => _ = self.states.insert(source, state),
             Record::Marker(marker) => _ = self.markers.insert(marker),
         }

@@ -39,8 +39,8 @@ const SINCE: &str = "since-";
 const DONE: &str = "done-";
 /// Like [`DONE`], for a node that confirms a request for a whole space.
 const VACATED: &str = "vacated-";
-/// An archive takes no further request once it would exceed this many episodes. The cost of a write
-/// is linear in the size of the pattern.
+/// An archive takes no further request once it would exceed this many episodes. Reading a pattern
+/// takes time in proportion to its size.
 const ARCHIVE_EPISODES: usize = 4096;
 
 /// Returns the peer ids of the nodes that have completed a request. Empty if the member list has no

@@ -69,6 +69,18 @@ impl ErasureIo for &Writer {
         Writer::write(self, space, changes).map(drop)
     }
 
+    fn dropped_replicas(&mut self) -> Result<Vec<(SpaceName, u32)>> {
+        self.inspect_store(|writer| {
+            let disk = lock(&writer.disk);
+            let mut dropped: Vec<_> = disk.retired_spaces().collect();
+            dropped.sort_by_key(|(.., position)| *position);
+            Ok(dropped
+                .into_iter()
+                .map(|(number, name, _)| (name.clone(), number.into()))
+                .collect())
+        })
+    }
+
     fn find_in_dropped_spaces(&mut self, requests: &[Erasure]) -> Result<Vec<Key>> {
         let (start, dropped) = self.inspect_store(|writer| {
             let disk = lock(&writer.disk);

@@ -60,3 +60,8 @@ fn planted_bugs_bring_erased_markers_back() {
         assert!(failure.contains(" marker "), "{rule:?}: {failure}");
     }
 }
+
+#[test]
+fn a_space_that_is_added_and_dropped_after_an_erasure_leaves_no_marker() {
+    erasure::run(153_698_038).unwrap();
+}

@@ -44,6 +44,10 @@ impl ErasureIo for Ahead<'_> {
         ErasureIo::write(&mut self.writer, space, changes)
     }
 
+    fn dropped_replicas(&mut self) -> Result<Vec<(SpaceName, u32)>, Error> {
+        self.writer.dropped_replicas()
+    }
+
     fn find_in_dropped_spaces(&mut self, requests: &[Erasure]) -> Result<Vec<Key>, Error> {
         self.writer.find_in_dropped_spaces(requests)
     }

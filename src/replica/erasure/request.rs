@@ -178,6 +178,9 @@ pub trait ErasureIo {
     ) -> Result<Option<T>, Self::Error>;
     /// Applies changes atomically, and creates the space if it is missing.
     fn write(&mut self, space: &SpaceName, changes: Vec<Change>) -> Result<(), Self::Error>;
+    /// Returns the space and generation of each dropped replica that may still be in the log, in
+    /// the order of the drops.
+    fn dropped_replicas(&mut self) -> Result<Vec<(SpaceName, u32)>, Self::Error>;
     /// Returns the keys that the log's records of dropped spaces refer to, among those of the
     /// requests. The result may contain [`ALL_PATTERNS`].
     fn find_in_dropped_spaces(&mut self, requests: &[Erasure]) -> Result<Vec<Key>, Self::Error>;

@@ -9,6 +9,9 @@
 //! - one of the patterns is damaged, or restored by a peer. For [`ALL_PATTERNS`], any pattern
 //!   counts.
 //!
+//! A space that is added and dropped again leaves that stamp as it was, although the log may have
+//! gained records. So the last drop of a space that the request concerns has a stamp of its own.
+//!
 //! Writes do not change the stamp, so they never cause another rewrite.
 
 use std::collections::BTreeSet;
@@ -66,6 +69,8 @@ struct Reviewed {
     held: Held,
     /// The current stamp, or `None` while a replica is missing events of the request.
     stamp: Option<Digest>,
+    /// The stamp of the last drop, for as long as the log may have records of that replica.
+    drop_stamp: Option<Digest>,
     /// The time of the review.
     now: u64,
 }
@@ -84,8 +89,8 @@ impl Held {
 
 impl Reviewed {
     fn is_complete(&self) -> bool {
-        let mark = self.stamp.map(|stamp| format!("{STAMP}{stamp}"));
-        mark.is_some_and(|mark| self.held.marks.contains(&*mark))
+        let is_marked = |stamp| self.held.marks.contains(&*format!("{STAMP}{stamp}"));
+        self.stamp.is_some_and(is_marked) && self.drop_stamp.is_none_or(is_marked)
             || !Rule::Stamp.holds() && self.held.was_completed()
     }
 
@@ -126,6 +131,7 @@ impl Review {
             now: erasure.at,
             held: Held { erasure, marks },
             stamp: Some(Digest::default()),
+            drop_stamp: None,
         };
         Self {
             requests: vec![request],
@@ -207,6 +213,7 @@ impl Review {
                 changes.push(Change::Retract(erasure.id.clone(), old.cloned().collect()));
 
                 let mut marks = vec![format!("{STAMP}{stamp}")];
+                marks.extend(request.drop_stamp.map(|stamp| format!("{STAMP}{stamp}")));
                 if erasure.keys.iter().any(|key| found.contains(key))
                     || found.contains(&ALL_PATTERNS)
                 {
@@ -258,11 +265,23 @@ fn review<I: ErasureIo>(io: &mut I, held: Vec<Held>) -> Result<Vec<Reviewed>, I:
         }
     }
 
+    let dropped = io.dropped_replicas()?.into_iter();
+    let dropped: Vec<_> = dropped
+        .map(|(space, generation)| (Erasure::space_digest(&space), generation))
+        .collect();
     let now = io.now();
-    let reviewed = held
-        .into_iter()
-        .zip(stamps)
-        .map(|(held, stamp)| Reviewed { held, stamp, now });
+    let reviewed = held.into_iter().zip(stamps).map(|(held, stamp)| {
+        let last_drop = dropped
+            .iter()
+            .rfind(|(name, _)| held.erasure.concerns(*name));
+        let drop_stamp = last_drop.map(|replica| digest(&encode(replica)));
+        Reviewed {
+            held,
+            stamp,
+            drop_stamp,
+            now,
+        }
+    });
     Ok(reviewed.collect())
 }
 

@@ -200,6 +200,13 @@ impl ErasureIo for Node {
         Ok(())
     }
 
+    fn dropped_replicas(&mut self) -> Result<Vec<(SpaceName, u32)>> {
+        let dropped = self.dropped.iter();
+        Ok(dropped
+            .map(|(space, disk)| (space.clone(), disk.generation()))
+            .collect())
+    }
+
     fn find_in_dropped_spaces(&mut self, requests: &[Erasure]) -> Result<Vec<Key>> {
         let mut found = Vec::new();
         for (space, disk) in &self.dropped {

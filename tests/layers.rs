@@ -264,9 +264,10 @@ const WRITES: [&str; 22] = [
     "settings.remove(",
 ];
 /// The files outside the library that may call [`WRITES`].
-const WRITERS: [&str; 9] = [
+const WRITERS: [&str; 11] = [
     "memory/facts/commit",
-    // These write records of members and remotes, in other spaces than the facts.
+    // These write records of nodes, members and remotes, in other spaces than the facts.
+    "memory/sync/backup",
     "memory/sync/remotes/offers",
     "memory/sync/sharing/authors",
     "memory/sync/sharing/list",
@@ -274,6 +275,7 @@ const WRITERS: [&str; 9] = [
     // These give users the library's own operations on patterns.
     "cli/commands/demo",
     "cli/commands/demo/conflicts",
+    "cli/commands/maintenance/overwrite",
     "cli/commands/patterns/changes",
     "python/space",
 ];

@@ -195,6 +195,7 @@ fn all_examples_in_help_texts_work() {
     ok(&peer, &["join", ticket.trim()]);
     let other = Served::start(&peer, &["--name", "laptop"]);
     let repository = Repository::create(folder.path(), "team");
+    fs::create_dir(folder.path().join("other")).unwrap();
     let examples = examples();
     assert!(examples.len() > 50, "{examples:?}");
     for (number, (verb, example)) in examples.into_iter().enumerate() {
@@ -208,7 +209,8 @@ fn all_examples_in_help_texts_work() {
             .replace("PEER_ID", other.ready["peer_id"].as_str().unwrap())
             .replace("/ip4/192.0.2.1/tcp/4747", served.address())
             .replace("GIT_URL", &repository.url())
-            .replace("FOLDER", ".")
+            // A new store has another key.
+            .replace("FOLDER", if verb == "serve" { "other" } else { "." })
             .replace(":9747", ":0");
         let mut command = shell(folder.path(), &line);
         // These commands need a new store, because "memories" is already being served.

@@ -88,7 +88,7 @@ fn show_changes(output: &mut Output, selection: &Selection, session: &mut Sessio
         }
         match change {
             Change::Unpinned => session.insert(fact.unpinned()),
-            Change::Corrected | Change::Deleted(_) | Change::Moved => session.withdraw(fact),
+            Change::Corrected | Change::Deleted(_) | Change::Moved => session.mark_outdated(fact),
         }
     }
     true

@@ -9,7 +9,7 @@ use foldhash::HashMap;
 use itertools::Itertools;
 
 use super::projects::{Projects, Scope};
-use super::selection::is_showable;
+use super::relevance::is_showable;
 use super::session::{Given, Hash, Session, Source};
 use crate::error::Result;
 use crate::graph::pins::{Pins, revision};

@@ -4,11 +4,14 @@
 //! where no model can judge it, enough distinctive words in common with the prompt.
 //! The word lists are English.
 
-use consilience::Keywords;
+use consilience::{Keywords, Pattern};
 
 use super::projects::Projects;
-use crate::graph::pattern::{Kind, is_instructions_type, names_preferences, searchable_text};
+use crate::graph::pattern::{
+    Kind, is_instructions_type, is_statement, names_preferences, searchable_text,
+};
 use crate::graph::privacy::{describes_person, is_about_user, is_user};
+use crate::graph::secrets::has_secret;
 use crate::search::catalog::{EntityOutline, Entry, Outline};
 use crate::search::searcher::{SearchResult, into_facts};
 
@@ -146,4 +149,8 @@ fn is_worded_as_preference(entry: Entry) -> bool {
     // "Wants to" introduces a plan, not a preference.
     let mut first_words = text.split_whitespace().take(3);
     first_words.any(|word| PREFERENCE_WORDS.contains(&word)) && !text.contains("wants to ")
+}
+
+pub fn is_showable(pattern: &Pattern) -> bool {
+    is_statement(pattern) && !has_secret(pattern)
 }

@@ -2,18 +2,16 @@
 
 use std::cmp::Reverse;
 
-use consilience::Pattern;
 use foldhash::{HashMap, HashSet};
 use jiff::tz::TimeZone;
 
 use super::outdated::Change;
 use super::projects::{Projects, Scope};
-use super::relevance::{is_somebodys_preference, preferences};
+use super::relevance::{is_showable, is_somebodys_preference, preferences};
 use super::session::{Given, Hash, Session, Source};
 use crate::error::Result;
-use crate::graph::pattern::{entity_name, is_statement};
+use crate::graph::pattern::entity_name;
 use crate::graph::pins::Pins;
-use crate::graph::secrets::has_secret;
 use crate::search::catalog::{Entry, Outline, Table, content_key, group_entries, read_fact};
 use crate::search::copies::Copies;
 use crate::search::searcher::SearchResult;
@@ -152,8 +150,4 @@ impl Selection {
         self.unread += ranked.len();
         Ok(facts)
     }
-}
-
-pub fn is_showable(pattern: &Pattern) -> bool {
-    is_statement(pattern) && !has_secret(pattern)
 }

@@ -159,7 +159,7 @@ impl Session {
         self.append(Record::Given(fact));
     }
 
-    pub fn withdraw(&mut self, fact: &Given) {
+    pub fn mark_outdated(&mut self, fact: &Given) {
         self.append(Record::Withdrawn(fact.version));
     }
 

@@ -109,6 +109,11 @@ RATIOS = {
         Ratio("MCP: a search", "a search, ms", "10,000"),
     ],
     "assistants/memory.py": [Ratio("from texts to the first answer", "until the first answer, s")],
+    "engram/tenants.py": [
+        Ratio("Engram's tenants: an update", "CPU time per update, µs", "run 400"),
+        Ratio("Engram's tenants: bytes written", "written per update, KB", "run 400"),
+        Ratio("Engram's tenants: disk space", "disk use, MB", "run 400"),
+    ],
 }
 
 

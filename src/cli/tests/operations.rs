@@ -37,6 +37,7 @@ const OTHER_PAGES: [&str; 2] = [
 ];
 /// The source files that define the reasons reported by `/health` and the metric names.
 const REPORTS: &str = concat!(
+    include_str!("../../memory/interfaces/web/remote_monitor.rs"),
     include_str!("../../monitor.rs"),
     include_str!("../../monitor/metrics.rs")
 );

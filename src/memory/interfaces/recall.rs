@@ -68,7 +68,7 @@ pub struct Hook {
     /// `None` if they were not read.
     pins: Option<Pins>,
     session: Option<Session>,
-    /// Whether the output follows that of [`Hook::missed_start`], which has used the space for pins.
+    /// Whether the output follows that of [`Hook::missed_start`], which has used up the space.
     follows_start: bool,
     overdue: Vec<Overdue>,
     reader: Reader,

@@ -1,9 +1,9 @@
 //! Divides the output of a hook among the selected facts.
 //!
-//! Changes to earlier facts and pinned facts come first. Standing instructions, other personal facts
-//! and shared facts then take turns, and whichever has used the fewest characters goes next. So each
-//! gets about a third of the output, and what one does not need goes to the others. Changes, pins
-//! and instructions that do not fit follow with the next prompt.
+//! Changes to earlier facts and pinned facts come first. Standing instructions, other personal
+//! facts and shared facts then take turns, and whichever has used the fewest characters goes next.
+//! So each gets about a third of the output, and what one does not need goes to the others.
+//! Changes, pins and instructions that do not fit follow with the next prompt.
 
 use std::collections::VecDeque;
 

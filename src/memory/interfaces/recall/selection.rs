@@ -63,7 +63,7 @@ impl Selection {
         Ok(())
     }
 
-    /// Adds the standing instructions and the `successors` of a session's outdated facts, and returns
+    /// Adds the standing instructions and the `successors` of outdated facts, and returns
     /// their entries. A shared memory adds none, or a colleague could send any text unasked.
     pub fn add_instructions<'a>(
         &mut self,

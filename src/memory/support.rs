@@ -9,3 +9,5 @@ pub mod sync;
 pub mod system;
 pub mod text;
 pub mod time;
+
+pub use self::state_files::without_locks;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{env, thread};
 
 use consilience::Store;
+use consilience_memory::support::without_locks;
 use nix::sys::signal::{SigSet, Signal, raise};
 
 const IS_MACOS: bool = cfg!(target_os = "macos");
@@ -60,9 +61,11 @@ pub fn hand_over_when_suspended() {
             // The signal stays pending until it is unblocked below. If the process is continued
             // before then, the kernel discards it.
             let _ = raise(Signal::SIGTSTP);
-            Store::hand_over_all(|| {
-                let _ = suspension.thread_unblock();
-                let _ = suspension.thread_block();
+            without_locks(|| {
+                Store::hand_over_all(|| {
+                    let _ = suspension.thread_unblock();
+                    let _ = suspension.thread_block();
+                });
             });
         }
     };

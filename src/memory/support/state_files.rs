@@ -4,6 +4,9 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
+use std::sync::{RwLock, RwLockReadGuard};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use consilience::platform;
 use serde::Serialize;
@@ -102,32 +105,52 @@ pub fn ensure_directory(path: &Path) -> Result<()> {
     ensure_private_directory(path).context(path.display())
 }
 
+/// Each lock that other processes may wait for holds this for reading.
+static HELD: RwLock<()> = RwLock::new(());
+
+/// Runs `suspend` while this process holds no lock that others would wait for, because they would
+/// hang until it continues. After 2 seconds without such a moment, runs it anyway.
+pub fn without_locks(suspend: impl FnOnce()) {
+    // A waiting writer would block a thread that needs a second lock to release its first.
+    let deadline = Instant::now() + Duration::from_secs(2);
+    let mut exclusive = HELD.try_write();
+    while exclusive.is_err() && Instant::now() < deadline {
+        sleep(Duration::from_millis(5));
+        exclusive = HELD.try_write();
+    }
+    suspend();
+}
+
 /// An exclusive lock on the file `LOCK` in a directory. Both are created if necessary.
 ///
 /// Taking the lock deletes the temporary files of earlier holders, which can contain keys.
-pub struct DirectoryLock(File);
+pub struct DirectoryLock {
+    file: File,
+    _held: Option<RwLockReadGuard<'static, ()>>,
+}
 
 impl DirectoryLock {
     /// Waits for the lock.
     pub fn acquire(directory: &Path) -> Result<Self> {
         let file = Self::open(directory)?;
+        let held = HELD.read().ok();
         file.lock().context(directory.display())?;
-        Ok(Self::locked(file, directory))
+        Ok(Self::locked(file, directory, held))
     }
 
     /// Returns `None` if the lock is taken.
     pub fn try_acquire(directory: &Path) -> Result<Option<Self>> {
         let file = Self::open(directory)?;
         match file.try_lock() {
-            Ok(()) => Ok(Some(Self::locked(file, directory))),
+            Ok(()) => Ok(Some(Self::locked(file, directory, None))),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(error).context(directory.display()),
         }
     }
 
-    fn locked(file: File, directory: &Path) -> Self {
+    fn locked(file: File, directory: &Path, held: Option<RwLockReadGuard<'static, ()>>) -> Self {
         platform::remove_leftovers(directory);
-        Self(file)
+        Self { file, _held: held }
     }
 
     fn open(directory: &Path) -> Result<File> {
@@ -142,6 +165,6 @@ impl DirectoryLock {
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
         // Closing is not enough if a child process has inherited the file.
-        let _ = self.0.unlock();
+        let _ = self.file.unlock();
     }
 }

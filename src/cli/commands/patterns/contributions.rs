@@ -13,12 +13,15 @@ pub fn contributions(pattern: &Pattern, writers: &Writers, cli: &Cli) -> Value {
     let all = pattern.contributions();
     if cli.json {
         let rows = all.iter().map(|each| {
+            // A text can be long, so the row refers to it: 0 is `text`, and `other_texts` follow.
+            let texts = pattern.text.iter().chain(&pattern.other_texts);
+            let indexes = texts.positions(|text| each.texts.contains(text));
             json!({
                 "replica": each.replica,
                 "node": writers.name(each.replica.as_deref()),
                 "confidence": each.confidence.map(rounded),
                 "weight": each.weight,
-                "texts": each.texts,
+                "text_indexes": indexes.collect_vec(),
             })
         });
         return rows.collect();

@@ -91,7 +91,10 @@ fn a_stopped_store_its_dump_and_a_loaded_copy_name_all_writers() {
                 .iter()
                 .find(|row| row["node"] == name)
                 .unwrap();
-            assert!(node["confidence"] == confidence && node["texts"][0] == text);
+            assert!(node["confidence"] == confidence);
+            let conflict = json(&ok(source, &["conflicts", "--json"]));
+            let pointer = format!("/texts/{}", node["text_indexes"][0]);
+            assert_eq!(conflict.pointer(&pointer).unwrap(), text);
         }
     }
 }

@@ -65,7 +65,12 @@ fn a_damaged_index_is_rebuilt_by_the_second_start() {
     }
 
     let mut panics = 0;
-    for seed in 1..=size("CONSILIENCE_CASES", 4, 50) {
+    let cases = size("CONSILIENCE_CASES", 4, 50);
+    // The layout of sled's file depends on timing, so no seed is certain to cause a panic.
+    for seed in 1..=cases + 100 {
+        if seed > cases && panics > 0 {
+            break;
+        }
         let store = tempfile::tempdir().unwrap();
         fill(store.path());
         damage(&generation(store.path()).join("db"), &mut Random::new(seed));

@@ -20,6 +20,8 @@ use crate::writer::{Error, ErrorKind, Result, milliseconds, random};
 
 /// How often [`Space::erase`] polls for nodes that have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a node gets to connect before it counts as away. This one may have only just started.
+const DIAL_TIME: Duration = Duration::from_secs(1);
 /// How often [`Space::erase_all`] starts, if writes keep arriving.
 const ATTEMPTS_MAX: usize = 3;
 
@@ -226,7 +228,8 @@ impl Space {
             return Ok(vec![ErasedNode::only()]);
         }
 
-        let deadline = Instant::now().checked_add(timeout);
+        let start = Instant::now();
+        let deadline = start.checked_add(timeout);
         loop {
             let nodes = self
                 .progress(requests)
@@ -234,7 +237,8 @@ impl Space {
                     ErrorKind::NotConnected => error.context("erased only on this node"),
                     _ => error,
                 })?;
-            let is_complete = nodes.iter().all(|node| node.is_done || !node.is_connected);
+            let is_away = |node: &ErasedNode| !node.is_connected && start.elapsed() >= DIAL_TIME;
+            let is_complete = nodes.iter().all(|node| node.is_done || is_away(node));
             let timed_out = deadline.is_some_and(|deadline| Instant::now() >= deadline);
             if is_complete || timed_out || has_reappeared()? {
                 return Ok(nodes);

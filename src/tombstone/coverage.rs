@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::erased::Erased;
 use super::index::{Entry, TombstoneIndex};
-use super::marker::id_digest;
+use super::marker::{id_digest, salted};
 use super::verdict::{Candidate, Cover, Judgement, Scope, Verdict, judge};
 use crate::model::{EpisodeId, Pattern, PatternId};
 
@@ -150,20 +150,30 @@ impl Entry {
     /// Returns the retracted episodes that a related pattern cites, whoever added them.
     pub(super) fn retracted_in(&self, pattern: &Pattern) -> BTreeSet<EpisodeId> {
         let record = &self.record;
-        let is_exempt = || {
-            let survivors = &record.citing_survivors;
-            survivors.is_empty() || survivors.contains(&id_digest(&pattern.id))
-        };
-        if record.retracted.is_empty() || (self.pattern.id != pattern.id && is_exempt()) {
+        if record.retracted.is_empty() {
             return BTreeSet::new();
         }
 
         pattern
             .episodes
             .iter()
-            .filter(|episode| record.is_retracted(episode))
+            .filter(|episode| record.is_retracted(episode) && !self.exempts(&pattern.id, episode))
             .cloned()
             .collect()
+    }
+
+    /// Whether a related pattern keeps a retracted episode, because the user may have left it
+    /// there. Earlier versions and bulk retractions record less, and then it is kept in doubt.
+    fn exempts(&self, id: &PatternId, episode: &EpisodeId) -> bool {
+        let cited = |id| self.record.citations.contains(&salted(id, episode));
+        let survivors = &self.record.citing_survivors;
+        if *id == self.pattern.id {
+            false
+        } else if cited(&self.pattern.id) {
+            cited(id)
+        } else {
+            survivors.is_empty() || survivors.contains(&id_digest(id))
+        }
     }
 }
 

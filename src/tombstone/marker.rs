@@ -117,6 +117,9 @@ pub enum Marker<'a> {
     Survivor(Digest),
     /// This similar pattern kept citing a retracted episode.
     CitingSurvivor(Digest),
+    /// A pattern, which may be the tombstone's own, cited an episode when that was retracted. The
+    /// digest is that of the episode, [`salted`] with the id of the pattern.
+    Citation(Digest),
     /// A feed has undone this similar pattern because of the tombstone.
     Undone(Digest),
     /// The tombstone keeps the content of the pattern.
@@ -204,6 +207,7 @@ impl<'a> Marker<'a> {
             ("retracted", _) => Self::Retracted(value.parse().ok()?),
             ("left", _) => Self::Survivor(value.parse().ok()?),
             ("citing", _) => Self::CitingSurvivor(value.parse().ok()?),
+            ("citation", _) => Self::Citation(value.parse().ok()?),
             ("undone", _) => Self::Undone(value.parse().ok()?),
             ("kept", "without-embedding") => Self::KeptWithoutEmbedding,
             ("kept", "label") => Self::KeptLabel,
@@ -271,6 +275,7 @@ impl fmt::Display for Marker<'_> {
             Self::Retracted(episode) => write!(f, "retracted-{episode}"),
             Self::Survivor(pattern) => write!(f, "left-{pattern}"),
             Self::CitingSurvivor(pattern) => write!(f, "citing-{pattern}"),
+            Self::Citation(digest) => write!(f, "citation-{digest}"),
             Self::Undone(pattern) => write!(f, "undone-{pattern}"),
             Self::Kept { at, by } => write!(f, "kept-{at} {by}"),
             Self::KeptWithoutEmbedding => write!(f, "kept-without-embedding"),
@@ -343,6 +348,7 @@ mod tests {
             (Marker::Retracted(id), "retracted-ID"),
             (Marker::Survivor(id), "left-ID"),
             (Marker::CitingSurvivor(id), "citing-ID"),
+            (Marker::Citation(id), "citation-ID"),
             (Marker::Undone(id), "undone-ID"),
             (Marker::Kept { at: 7, by: "a-b c" }, "kept-7 a-b c"),
             (Marker::KeptWithoutEmbedding, "kept-without-embedding"),

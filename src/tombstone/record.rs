@@ -50,6 +50,8 @@ pub struct Tombstone {
     pub survivors: BTreeSet<Digest>,
     /// Like `survivors`, for the similar patterns that kept citing the retracted episodes.
     pub citing_survivors: BTreeSet<Digest>,
+    /// Which of `citing_survivors` cited which retracted episode: see [`Marker::Citation`].
+    pub(super) citations: BTreeSet<Digest>,
     /// Id digests of the similar patterns that feeds have undone because of this tombstone. A
     /// concurrent write can keep such a pattern alive without its embedding, and then only its id
     /// shows that it is covered.
@@ -106,6 +108,7 @@ impl Tombstone {
                 Marker::Retracted(episode) => tombstone.retracted.extend([episode]),
                 Marker::Survivor(pattern) => tombstone.survivors.extend([pattern]),
                 Marker::CitingSurvivor(pattern) => tombstone.citing_survivors.extend([pattern]),
+                Marker::Citation(digest) => tombstone.citations.extend([digest]),
                 Marker::Undone(pattern) => tombstone.undone.extend([pattern]),
                 Marker::Kept { at, by } => {
                     tombstone.kept = tombstone.kept.take().max(Some((at, by.into())));

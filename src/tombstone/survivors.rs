@@ -11,7 +11,7 @@ use super::content::cite;
 use super::coverage::Related;
 use super::evidence::SIZE_MAX;
 use super::index::TombstoneIndex;
-use super::marker::{Marker, id_digest, to_episodes};
+use super::marker::{Marker, id_digest, salted, to_episodes};
 use super::threshold::Threshold;
 use super::updates::{markers, start_round};
 use crate::model::{Change, EPISODES_MAX, Part, Pattern, PatternId};
@@ -22,6 +22,9 @@ const CONTINUATIONS_AHEAD: usize = 2;
 /// Feeds list the continuations of a survivor from this many episodes on, which is a sixteenth of
 /// the way to the first. Most patterns stay smaller, and cause no write.
 const GROWING_EPISODES: usize = 1024;
+/// Citations are recorded only up to this size of a tombstone, which leaves its capacity to the
+/// retractions themselves.
+const SIZE_MAX_FOR_CITATIONS: usize = EPISODES_MAX / 4;
 
 impl TombstoneIndex {
     /// Returns the active tombstones that cover a stored pattern.
@@ -86,8 +89,18 @@ impl TombstoneIndex {
         // The pattern's own id tells "no survivors" from "not recorded".
         let ids = similar.iter().map(|pattern| &pattern.id).chain([id]);
         let mut survivors = markers(kind, ids);
-        if matches!(change, Change::Remove(_)) {
-            let size = changed.episodes.len() + tombstone.map_or(0, |old| old.episodes.len());
+        let size = tombstone.map_or(0, |old| old.episodes.len());
+        if let Change::Retract(_, episodes) = change {
+            let retracted = &changed.episodes & episodes;
+            if size + retracted.len() * survivors.len() <= SIZE_MAX_FOR_CITATIONS {
+                for pattern in similar.iter().map(Arc::as_ref).chain([changed]) {
+                    let cited = pattern.episodes.intersection(&retracted);
+                    let digests = cited.map(|episode| salted(&pattern.id, episode));
+                    survivors.extend(to_episodes(digests.map(Marker::Citation)));
+                }
+            }
+        } else {
+            let size = size + changed.episodes.len();
             let ahead = similar.iter().flat_map(|pattern| next_ids(&pattern.id));
             let ahead: Vec<_> = ahead.take(SIZE_MAX.saturating_sub(size)).collect();
             survivors.extend(markers(kind, &ahead));

@@ -427,6 +427,31 @@ fn a_retracted_episode_does_not_come_back_under_another_id() {
 }
 
 #[test]
+fn a_similar_pattern_keeps_only_the_retracted_episodes_that_it_already_cited() {
+    for order in [["shared", "private"], ["private", "shared"]] {
+        let [user, offline] = [Engine::new(), Engine::new()];
+        let _ = offline.feed.report([rain("q", &["shared"])]).unwrap();
+        let _ = user.feed.report([rain("p", &order)]).unwrap();
+        let versions = user.space.replication().versions().unwrap();
+        let events = offline.space.replication().events_since(&versions).unwrap();
+        user.space.replication().apply(&events).unwrap();
+
+        for episode in order {
+            assert!(user.space.retract("p", [episode]).unwrap());
+        }
+        let _ = offline.feed.report([rain("q", &["private"])]).unwrap();
+        sync(&user.store, &offline.store);
+
+        let expected = BTreeSet::from(["shared".to_owned()]);
+        for node in [&user, &offline] {
+            assert_eq!(episodes(&node.beliefs()[0].pattern), expected, "{order:?}");
+            let _ = node.feed.report([]).unwrap();
+            assert_eq!(episodes(&node.space.get("q").unwrap().unwrap()), expected);
+        }
+    }
+}
+
+#[test]
 fn any_engine_retracts_the_writes_of_an_engine_that_is_gone() {
     let nodes = [Engine::new(), Engine::new()];
     assert_eq!(

@@ -48,9 +48,12 @@ pub fn beliefs(tenant: &Tenant, stats: ConsolidationStats) -> ConsolidationSnaps
             last_consolidated: belief.observed_at().into(),
         })
     };
+    let beliefs = tenant.beliefs();
+    let mut patterns = Vec::with_capacity(beliefs.len());
+    patterns.extend(beliefs.iter().filter_map(|belief| convert(belief)));
     ConsolidationSnapshot {
         generated_at: tenant.updated_at().into(),
-        patterns: tenant.beliefs().iter().filter_map(|b| convert(b)).collect(),
+        patterns,
         stats,
     }
 }

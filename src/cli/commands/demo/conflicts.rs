@@ -55,13 +55,13 @@ pub const CONFLICTS: [Conflict; 3] = [
         sides: [
             Side {
                 pattern: SAME_PATTERN,
-                episodes: &["ep-6"],
+                episodes: &["ep-6", "ep-7"],
                 meaning: None,
                 confidence: 0.9,
             },
             Side {
                 pattern: SAME_PATTERN,
-                episodes: &["ep-7"],
+                episodes: &["ep-7", "ep-8"],
                 meaning: None,
                 confidence: 0.5,
             },

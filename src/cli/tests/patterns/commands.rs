@@ -507,6 +507,7 @@ fn the_demo_ends_with_converged_nodes() {
     }
     let confidence = json(r#"{"max": 0.9, "mean": 0.7}"#);
     assert_eq!(demo["conflicts"][2]["beliefs"][0]["confidence"], confidence);
+    assert_eq!(demo["conflicts"][2]["beliefs"][0]["episodes"], 3);
     assert_eq!(
         json(demo["dump"].as_str().unwrap())["confidence"],
         confidence

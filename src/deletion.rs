@@ -2,14 +2,15 @@
 //!
 //! Six mechanisms delete data. Their promises differ, so none can replace another:
 //!
-//! | mechanism | promise | stored in | enforced by |
-//! |---|---|---|---|
-//! | removal | what the writer saw is gone | events | `model/entries.rs` |
-//! | tombstone | engines do not restore it; undo | the tombstone space | `tombstone/verdict.rs`, `feed/reconcile.rs`, `writer/expiry.rs` |
-//! | erased, deleted and retired ids | they are not written again | salted digests in sentinels | `feed/erasures.rs`, [`Retractor`], `store/retired.rs` |
-//! | erasure request | the bytes leave every node | the member list | [`Eraser`] |
-//! | cutoff of an erased space | late engines do not refill it | a sentinel and a local space | `retractor/space_erasure.rs` |
-//! | drop | this node keeps no replica | the local store | `writer/drops.rs` |
+//! - A **removal** deletes what its writer saw. It is an event (`model/entries.rs`).
+//! - A **tombstone** keeps engines from restoring a pattern, and allows an undo. It is stored in
+//!   the tombstone space (`tombstone/verdict.rs`, `feed/reconcile.rs`, `writer/expiry.rs`).
+//! - **Erased, deleted and retired ids** are not written again. Sentinels hold their salted digests
+//!   (`feed/erasures.rs`, [`Retractor`], `store/retired.rs`).
+//! - An **erasure request** deletes the bytes on every node. It is in the member list ([`Eraser`]).
+//! - The **cutoff** of an erased space keeps late engines from refilling it. A sentinel and a local
+//!   space hold it (`retractor/space_erasure.rs`).
+//! - After a **drop**, this node keeps no replica. It is recorded locally (`writer/drops.rs`).
 
 mod continuations;
 mod eraser;

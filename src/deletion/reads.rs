@@ -15,7 +15,7 @@ use crate::writer::{DumpEnd, Page, PastChange, Result};
 /// Removes the deleted episodes and their quotes from a result, or fails.
 pub type Redaction<T> = fn(&mut T, &SpaceName, &Erased) -> Result<()>;
 
-/// What a result of the type `T` shows of the patterns of a space.
+/// The parts of a space's patterns that a result of the type `T` shows.
 pub enum Shows<T> {
     /// No episode, and nothing that an application would take for the state of a pattern.
     Nothing,

@@ -260,7 +260,7 @@ impl Dumps<'_> {
     }
 
     /// Calls `visit` with the dumped and the stored state of each pattern that a replicated space
-    /// has in both. The dumped state lacks the quotes of episodes that have been deleted since.
+    /// has in both. The dumped state omits the quotes of episodes that have been deleted since.
     /// Returns the number of patterns that are missing from those spaces.
     pub fn compare(&self, visit: &mut dyn FnMut(&Space, Pattern, Pattern)) -> Result<usize> {
         let mut missing = 0;

@@ -1,6 +1,6 @@
 //! Arranges tables and labelled values in lines of a given width, without cutting anything.
 //!
-//! If a table is too wide, its widest column is wrapped. If too little room is left for that, the
+//! If a table is too wide, its widest column is wrapped. If too little space is left for that, the
 //! column moves to a line of its own below each row. An id that fits into a line is not broken.
 
 use textwrap::core::display_width;
@@ -88,11 +88,11 @@ pub fn table(mut columns: Vec<Column>, width: Option<usize>) -> Vec<String> {
 /// Returns the lines of `text`, with `label` before the first and an indentation before the others.
 pub fn labelled(label: &str, text: &str, width: Option<usize>) -> Vec<String> {
     let indent = display_width(label);
-    let room = width
+    let available = width
         .unwrap_or(usize::MAX)
         .saturating_sub(indent)
         .max(NARROW_MAX);
-    let lines = text.split('\n').flat_map(|line| wrap(line, room));
+    let lines = text.split('\n').flat_map(|line| wrap(line, available));
     let labels = [label].into_iter().chain(std::iter::repeat(""));
     labels
         .zip(lines)
@@ -109,7 +109,7 @@ fn fit(columns: &mut [Column], width: usize) {
             return;
         }
 
-        let room = |column: &Column| column.width.saturating_sub(total - width);
+        let available = |column: &Column| column.width.saturating_sub(total - width);
         let (first, others) = columns.split_first_mut().expect("a table has a column");
         let others = others.iter_mut().filter(|column| !column.is_below);
         let Some(widest) = others.max_by_key(|column| column.width) else {
@@ -117,12 +117,12 @@ fn fit(columns: &mut [Column], width: usize) {
             return;
         };
 
-        if room(widest) >= widest.width_min() {
-            widest.width = room(widest);
-        } else if room(first) >= first.width_min()
-            || widest.width <= NARROW_MAX && room(first) >= NARROW_MAX
+        if available(widest) >= widest.width_min() {
+            widest.width = available(widest);
+        } else if available(first) >= first.width_min()
+            || widest.width <= NARROW_MAX && available(first) >= NARROW_MAX
         {
-            first.width = room(first);
+            first.width = available(first);
         } else {
             widest.is_below = true;
         }
@@ -183,7 +183,8 @@ mod tests {
                 "{lines:#?}"
             );
 
-            let (shown, given) = (lines.concat(), cells.iter().join(""));
+            let shown = lines.concat();
+            let given = cells.iter().join("");
             for part in ["0.5", &values[1], &values[2], "123", "東"] {
                 assert_eq!(
                     shown.matches(part).count(),

@@ -18,7 +18,7 @@ pub enum KeyFileUse {
 /// Where a key comes from.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Origin {
-    /// A start has found the key in a file, so nobody may have asked for it.
+    /// A start has found the key in a file, so the user may not have asked for it.
     Start,
     /// A rotation, a ticket, or a key that the user has passed to a command.
     Command,

@@ -90,7 +90,8 @@ fn a_rotation_a_join_and_a_leave_happen_entirely_or_not_at_all() {
         at_every_step(|fault, step| {
             println!("{setup:?}, {change}: {fault:?} at {step}");
             let node = Node::new(setup);
-            let (keyring, old) = (node.keyring(), rotated(&key(1)));
+            let keyring = node.keyring();
+            let old = rotated(&key(1));
             keyring.replace(&key(1), &old).unwrap();
             node.put("outside", &old);
             let former = keyring.former_keys().unwrap();
@@ -216,7 +217,8 @@ fn an_acceptance_ends_when_the_key_changes() {
 fn a_store_recovers_from_an_earlier_version_that_recorded_a_key_and_was_killed() {
     for setup in SETUPS {
         let node = Node::new(setup);
-        let (mut state, lost) = (node.keyring().state().unwrap(), rotated(&key(1)));
+        let mut state = node.keyring().state().unwrap();
+        let lost = rotated(&key(1));
         state.former.add(&key(1), &lost);
         state.history.used = vec![fingerprint(&key(1)), fingerprint(&lost)];
         state.history.overrides.clear();
@@ -237,7 +239,8 @@ fn a_store_recovers_from_an_earlier_version_that_recorded_a_key_and_was_killed()
 #[test]
 fn the_copy_of_an_outside_key_follows_a_rotation_by_another_node() {
     for setup in &SETUPS[1..4] {
-        let (node, new) = (Node::new(*setup), rotated(&key(1)));
+        let node = Node::new(*setup);
+        let new = rotated(&key(1));
         assert!(!node.refuses(&new) && node.has_stored(&new));
     }
 }

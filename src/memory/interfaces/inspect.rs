@@ -1,4 +1,4 @@
-//! What the command line and the web UI show about patterns: their writers, and their beliefs.
+//! Looks up the writers and the beliefs of patterns, for the command line and the web UI.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 //! Whatever a hook prints costs the assistant attention and goes to its provider, so it prints as
 //! little as it can: nothing about other projects, nothing that the session has already seen, and
 //! never a secret. A session can start before its machine has synced, so every hook also sends the
-//! pins and preferences that the session lacks, and says which of its facts are outdated.
+//! pins and preferences that the session is missing, and says which of its facts are outdated.
 //!
 //! Shared memories are untrusted. Each is searched separately, so it has no influence on which
 //! personal facts are selected, and all of them together get one share of the space.
@@ -192,7 +192,7 @@ impl Hook {
     /// names neither a directory nor a session.
     ///
     /// The returned facts are recorded under `store_directory`, so a session gets each once. With
-    /// every prompt, it also gets the preferences that it lacks, and learns which of its facts have
+    /// every prompt, it also gets any missing preferences, and learns which of its facts have
     /// been corrected or deleted.
     ///
     /// Fails if a space cannot be read, or belongs to a shared memory: see [`Hook::recall_shared`].
@@ -443,7 +443,8 @@ impl Hook {
             return selection.add_newest(table.statements().collect(), outline);
         }
 
-        let (session, pins) = (self.session.as_ref(), self.pins.as_ref());
+        let session = self.session.as_ref();
+        let pins = self.pins.as_ref();
         let outdated = match session {
             Some(session) => Outdated::find(session, &selection.source, table, pins, &projects)?,
             None => Outdated::default(),

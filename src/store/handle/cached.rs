@@ -1,4 +1,4 @@
-//! What a handle keeps in memory for reading beliefs: views of spaces, and the state of feeds.
+//! A handle's in-memory state for reading beliefs: views of spaces, and the state of feeds.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -20,7 +20,7 @@ pub struct View {
     pub belief_cache: Option<BeliefCache>,
 }
 
-/// What a handle knows about the first sync of its store.
+/// The state of the store's first sync, as last seen by a handle.
 #[derive(Default)]
 pub struct FirstSync {
     /// The last result of `Store::awaits_first_sync`.

@@ -19,7 +19,7 @@ const BATCH_SIZE: usize = 64;
 pub struct Differences {
     /// The number of patterns with a changed value that is not going to be overwritten.
     changed: usize,
-    /// The number of patterns with a value that the dump lacks.
+    /// The number of patterns with a value that is not in the dump.
     extended: usize,
     space: Option<Space>,
     rewrites: Vec<Rewrite>,
@@ -159,7 +159,8 @@ impl Differences {
             if missing > 0 {
                 say!("removed or erased patterns that return too, which `diff` lists: {missing}");
             }
-            let (count, name) = (differences.rewrites.len(), space.name());
+            let count = differences.rewrites.len();
+            let name = space.name();
             say!(
                 "patterns to overwrite in \"{name}\": {count}. Their later edits are lost on all nodes"
             );
@@ -180,7 +181,8 @@ impl Differences {
             if matches!(field, Field::Embedding) && dumped.embedding == stored.embedding {
                 continue;
             }
-            let (old, current) = (field.values(dumped), field.values(stored));
+            let old = field.values(dumped);
+            let current = field.values(stored);
             let is_unchanged =
                 current.first() == old.first() && current.iter().all(|value| old.contains(value));
             if current.is_empty() || is_unchanged {
@@ -239,7 +241,7 @@ impl Differences {
             );
         }
         if extended > 0 {
-            say!("{file}: patterns that keep a {fields} that the dump lacks: {extended}");
+            say!("{file}: patterns that keep a {fields} that is not in the dump: {extended}");
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use crate::{json as parse, ok};
 /// Whether each text is pinned.
 type Facts = BTreeMap<String, bool>;
 
-/// What an assistant concludes from the output of its hooks, by tag.
+/// The facts that an assistant knows from the output of its hooks, by tag.
 #[derive(Default)]
 struct Context(BTreeMap<String, (String, bool)>);
 
@@ -103,7 +103,8 @@ fn what_a_session_is_told_adds_up_to_the_state_of_another_machine() {
         let exchange = ["exchange", folder, "--yes", "--cluster-key", key];
 
         let mut random = Rng::with_seed(seed);
-        let (mut facts, mut erased) = (Facts::new(), Vec::new());
+        let mut facts = Facts::new();
+        let mut erased = Vec::new();
         let mut context = Context::default();
         for round in 0..20 {
             for _ in 0..random.u8(1..4) {

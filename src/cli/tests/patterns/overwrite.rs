@@ -10,7 +10,8 @@ use crate::{fails, ok, run};
 #[test]
 fn a_restore_counts_what_differs_and_overwrites_one_space_on_request() {
     let folder = tempfile::tempdir().unwrap();
-    let (store, file) = (&folder.path().join("store"), folder.path().join("dump"));
+    let store = &folder.path().join("store");
+    let file = folder.path().join("dump");
     let space = |name| Store::open(store).unwrap().space(name).unwrap();
     let described = |text, value| {
         Observation::new("tea")
@@ -76,7 +77,7 @@ fn a_restore_counts_what_differs_and_overwrites_one_space_on_request() {
     }
     let again = String::from_utf8(run(store, &restore(&["--space", "a"])).stderr).unwrap();
     assert!(
-        !again.contains("still differs") && again.contains("the dump lacks: 1"),
+        !again.contains("still differs") && again.contains("not in the dump: 1"),
         "{again}"
     );
 }

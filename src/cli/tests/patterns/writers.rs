@@ -46,7 +46,8 @@ pub fn three_writers(folder: &Path) -> [PathBuf; 3] {
         store
     });
 
-    let (shared, key) = (folder.join("shared"), stores[0].join("cluster.key"));
+    let shared = folder.join("shared");
+    let key = stores[0].join("cluster.key");
     fs::create_dir(&shared).unwrap();
     for node in [0, 1, 2, 0, 1] {
         ok(
@@ -67,7 +68,8 @@ fn a_stopped_store_its_dump_and_a_loaded_copy_name_all_writers() {
     let folder = tempfile::tempdir().unwrap();
     let stores = three_writers(folder.path());
     let dump = ok(&stores[0], &["dump", "--all", "--output", "-"]);
-    let (file, copy) = (folder.path().join("dump"), folder.path().join("copy"));
+    let file = folder.path().join("dump");
+    let copy = folder.path().join("copy");
     fs::write(&file, &dump).unwrap();
     ok(&copy, &["load", file.to_str().unwrap()]);
 

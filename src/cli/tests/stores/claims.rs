@@ -66,16 +66,15 @@ fn run(seed: u64) {
     let mut random = Rng::with_seed(seed);
     let mut acknowledged = BTreeSet::new();
     for step in 0..STEPS {
-        let (action, chosen) = (random.u8(0..6), random.usize(0..2));
+        let action = random.u8(0..6);
+        let chosen = random.usize(0..2);
         println!("seed {seed}, step {step}: action {action}, assistant {chosen}");
         // These writes race with the action.
         let mut pending = Vec::new();
         for (number, Assistant(client)) in assistants.iter_mut().enumerate() {
             if !is_suspended(client.process.id()) && (action > 1 || number != chosen) {
-                let (memory, name) = (
-                    MEMORIES[random.usize(0..2)],
-                    format!("n{}x", random.u64(..)),
-                );
+                let memory = MEMORIES[random.usize(0..2)];
+                let name = format!("n{}x", random.u64(..));
                 let entity = json!({ "name": name, "entityType": "test", "observations": [] });
                 let call = json!({ "name": "create_entities", "arguments": { "entities": [entity], "memory": memory } });
                 pending.push((number, client.request("tools/call", &call), (memory, name)));

@@ -79,7 +79,7 @@ enum Record {
     Marker(Hash),
 }
 
-/// What one session has been told.
+/// The facts that one session has been given.
 #[derive(Clone, Default)]
 pub struct Session {
     path: PathBuf,

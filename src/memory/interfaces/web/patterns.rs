@@ -114,7 +114,8 @@ impl Memories {
 
         Ok(match list {
             List::Beliefs => {
-                let (mut beliefs, part) = (ranked_beliefs(&space)?, id.to_lowercase());
+                let mut beliefs = ranked_beliefs(&space)?;
+                let part = id.to_lowercase();
                 beliefs.retain(|belief| {
                     part.is_empty() || belief.members.iter().any(|member| contains(member, &part))
                 });

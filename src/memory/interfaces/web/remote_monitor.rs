@@ -34,9 +34,11 @@ impl RemoteMonitor {
             return Vec::from_iter(self.alarm_after.map(|_| problem.into()));
         };
 
-        let (mut samples, mut problems) = (String::new(), Vec::new());
+        let mut samples = String::new();
+        let mut problems = Vec::new();
         for link in links {
-            let (memory, remote) = (link.memory(), link.remote().location.to_string());
+            let memory = link.memory();
+            let remote = link.remote().location.to_string();
             let failing = link
                 .state()
                 .failing_since

@@ -74,7 +74,8 @@ impl Home {
     }
 
     fn connect_server(&self, ServerOptions { config, zone, .. }: ServerOptions) -> Result<()> {
-        let (directory, report) = (self.directory().to_owned(), self.reporter());
+        let directory = self.directory().to_owned();
+        let report = self.reporter();
         let connect = move |store: &Store| {
             let missed_keys = missed_keys_warning(store, &directory, &config);
             store.cluster().connect(config)?;

@@ -15,7 +15,7 @@ pub fn shared_claim(directory: &Path) -> Arc<Claim> {
     Arc::new(Claim::new(directory.join("CLAIM-shared")))
 }
 
-/// What a process does about claims.
+/// How a process treats claims.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// Has settings of its own, and claims its stores.

@@ -292,10 +292,8 @@ impl Node {
         let port = port.transpose()?;
 
         let is_running = Arc::new(());
-        let (dialer, running) = (
-            Dialer::new(memories, &self.memory),
-            Arc::downgrade(&is_running),
-        );
+        let dialer = Dialer::new(memories, &self.memory);
+        let running = Arc::downgrade(&is_running);
         // Not joined, because a dial can take many seconds. Closing the store cancels it.
         thread::Builder::new()
             .name("consilience-dial".into())

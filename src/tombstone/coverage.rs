@@ -163,7 +163,7 @@ impl Entry {
     }
 
     /// Whether a related pattern keeps a retracted episode, because the user may have left it
-    /// there. Earlier versions and bulk retractions record less, and then it is kept in doubt.
+    /// there. Without recorded citations, a survivor of any retraction keeps all its episodes.
     fn exempts(&self, id: &PatternId, episode: &EpisodeId) -> bool {
         let cited = |id| self.record.citations.contains(&salted(id, episode));
         let survivors = &self.record.citing_survivors;

@@ -11,9 +11,9 @@ use super::content::cite;
 use super::coverage::Related;
 use super::evidence::SIZE_MAX;
 use super::index::TombstoneIndex;
-use super::marker::{Marker, id_digest, salted, to_episodes};
+use super::marker::{Marker, id_digest, to_episodes};
 use super::threshold::Threshold;
-use super::updates::{markers, start_round};
+use super::updates::{citations, markers, start_round};
 use crate::model::{Change, EPISODES_MAX, Part, Pattern, PatternId};
 
 /// How many continuations of a survivor are listed in advance. One of them alone could be skipped
@@ -92,12 +92,13 @@ impl TombstoneIndex {
         let size = tombstone.map_or(0, |old| old.episodes.len());
         if let Change::Retract(_, episodes) = change {
             let retracted = &changed.episodes & episodes;
-            if size + retracted.len() * survivors.len() <= SIZE_MAX_FOR_CITATIONS {
-                for pattern in similar.iter().map(Arc::as_ref).chain([changed]) {
-                    let cited = pattern.episodes.intersection(&retracted);
-                    let digests = cited.map(|episode| salted(&pattern.id, episode));
-                    survivors.extend(to_episodes(digests.map(Marker::Citation)));
-                }
+            let citing = similar.iter().map(Arc::as_ref).chain([changed]);
+            let recorded: Vec<_> = citing
+                .flat_map(|each| citations(&each.id, each.episodes.intersection(&retracted)))
+                .take(SIZE_MAX_FOR_CITATIONS)
+                .collect();
+            if size + recorded.len() < SIZE_MAX_FOR_CITATIONS {
+                survivors.extend(recorded);
             }
         } else {
             let size = size + changed.episodes.len();

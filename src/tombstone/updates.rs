@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use super::content::{
     cite, has_lost_text, keeps_content, keeps_text, observe, tombstone_observation, without_text,
 };
-use super::marker::{Family, KEPT_PREFIX, Marker, id_digest, is_marker, nonce_text, to_episodes};
+use super::marker::{
+    Family, KEPT_PREFIX, Marker, id_digest, is_marker, nonce_text, salted, to_episodes,
+};
 use super::record::Tombstone;
 use crate::model::{Change, Digest, EPISODES_MAX, EpisodeId, Pattern, PatternId, Text};
 
@@ -56,10 +58,11 @@ pub fn updates_for(change: &Change, at: u64, source: &mut impl Source, nonce: u6
         }
         Change::Observe(new) => {
             let text = new.description.as_ref().and_then(|new| new.text.as_ref());
-            updates = write_updates(source, &new.episodes, text, nonce).unwrap_or_default();
+            updates =
+                write_updates(source, &new.pattern, &new.episodes, text, nonce).unwrap_or_default();
         }
-        Change::Cite(_, episodes) => {
-            updates = write_updates(source, episodes, None, nonce).unwrap_or_default();
+        Change::Cite(id, episodes) => {
+            updates = write_updates(source, id, episodes, None, nonce).unwrap_or_default();
         }
         Change::Withdraw(_) | Change::Undo(..) => {}
     }
@@ -70,6 +73,7 @@ pub fn updates_for(change: &Change, at: u64, source: &mut impl Source, nonce: u6
 /// no tombstone. Only the first write after a removal reads all of the tombstone.
 fn write_updates(
     source: &mut impl Source,
+    id: &PatternId,
     episodes: &BTreeSet<EpisodeId>,
     text: Option<&Text>,
     nonce: u64,
@@ -79,7 +83,7 @@ fn write_updates(
     }
 
     // These decide whether a tombstone is active. Old evidence sorts after all markers.
-    let mut sought = markers(Marker::Retracted, episodes);
+    let mut sought = retraction_markers(id, episodes);
     sought.extend(to_episodes([Marker::Removed, Marker::Restored("")]));
     sought.extend([KEPT_PREFIX, "\u{1}"].into_iter().flat_map(EpisodeId::new));
 
@@ -115,8 +119,24 @@ pub fn written_again(
 
 /// Returns the update that ends the retraction of `episodes`, or `None` if none was retracted.
 pub fn cited_again(tombstone: &Pattern, episodes: &BTreeSet<EpisodeId>) -> Option<Change> {
-    let ended = &tombstone.episodes & &markers(Marker::Retracted, episodes);
+    let ended = &tombstone.episodes & &retraction_markers(&tombstone.id, episodes);
     (!ended.is_empty()).then(|| Change::Retract(tombstone.id.clone(), ended))
+}
+
+/// Returns the markers that say that `episodes` were retracted from the pattern `id`.
+fn retraction_markers(id: &PatternId, episodes: &BTreeSet<EpisodeId>) -> BTreeSet<EpisodeId> {
+    let mut all = markers(Marker::Retracted, episodes);
+    all.extend(citations(id, episodes));
+    all
+}
+
+/// Builds the markers that record that the pattern `id` cites `episodes`.
+pub(super) fn citations<'a>(
+    id: &PatternId,
+    episodes: impl IntoIterator<Item = &'a EpisodeId>,
+) -> impl Iterator<Item = EpisodeId> {
+    let digests = episodes.into_iter().map(move |episode| salted(id, episode));
+    to_episodes(digests.map(Marker::Citation))
 }
 
 /// Returns the tombstone updates for removing `pattern`, given its tombstone from earlier changes.

@@ -451,6 +451,24 @@ fn a_similar_pattern_keeps_only_the_retracted_episodes_that_it_already_cited() {
     }
 }
 
+/// Like an earlier version, a very large retraction records its survivors without their citations.
+#[test]
+fn a_survivor_keeps_its_episodes_if_a_second_retraction_records_no_citations() {
+    let [user, other] = [Engine::new(), Engine::new()];
+    let _ = other.feed.report([rain("q", &["1"])]).unwrap();
+    let _ = user.feed.report([rain("p", &["1"])]).unwrap();
+    assert!(user.space.retract("p", ["1"]).unwrap());
+
+    let many: Vec<String> = (0..16_384).map(|number| number.to_string()).collect();
+    user.space.cite("p", &many).unwrap();
+    sync(&user.store, &other.store);
+    assert!(user.space.retract("p", &many).unwrap());
+
+    let _ = user.feed.report([]).unwrap();
+    let survivor = user.space.get("q").unwrap().unwrap();
+    assert_eq!(episodes(&survivor), ["1".to_owned()].into());
+}
+
 #[test]
 fn any_engine_retracts_the_writes_of_an_engine_that_is_gone() {
     let nodes = [Engine::new(), Engine::new()];

@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use super::network::{Network, NetworkCall, no_network};
-use super::request::decode;
+use super::request::{Effect, decode};
 use super::status::{Incarnations, QuickStatus, SpaceStatus, Status};
 use crate::deletion::{Eraser, RecentTombstones, Retractor};
 use crate::directory::{StoreDir, read_only, replace_file};
@@ -427,8 +427,12 @@ impl Local {
 
     /// Forwards a call to the network and returns the encoded response.
     pub fn call_network(&self, call: NetworkCall) -> Result<Vec<u8>> {
-        // Fail if the writer thread has exited, so that `serve` exits too.
-        self.writer.commits()?;
+        // Fail if the writer thread has exited, so that `serve` exits too. The check leaves the
+        // fast open path, which a short command must not pay for to learn that it is offline.
+        if call.effect() != Effect::Read || !self.writer.is_fast_path() {
+            self.writer.commits()?;
+        }
+
         let prepared = lock(&self.prepared_network).clone();
         let problem = || Some(prepared.as_ref()?.check(self).err()?.to_string());
         match &call {

@@ -171,3 +171,23 @@ fn a_restore_does_not_attribute_later_changes_to_the_restored_author() {
     }
     assert!(json(&ok(store, &["history", "own", "--json"]))["replica"].is_null());
 }
+
+#[test]
+fn get_names_the_writers_without_opening_the_full_index() {
+    let folder = tempfile::tempdir().unwrap();
+    let [store, ..] = three_writers(folder.path());
+    let modified = || -> Vec<_> {
+        let entries = fs::read_dir(store.join("index")).unwrap();
+        let databases = entries.flat_map(|entry| fs::metadata(entry.unwrap().path().join("db")));
+        databases.map(|file| file.modified().unwrap()).collect()
+    };
+
+    // On a busy machine, a command can outlive the fast open path.
+    let is_untouched = (0..30).any(|_| {
+        let before = modified();
+        assert!(!before.is_empty());
+        assert!(ok(&store, &["get", "tea"]).contains("berlin"));
+        modified() == before
+    });
+    assert!(is_untouched);
+}

@@ -57,6 +57,10 @@ class Ratio(NamedTuple):
     row: str
     table: str = ""
     """The start of the table's title, if several tables have such a row."""
+    ours: str = "consilience"
+    """The column with our figure."""
+    ignored: tuple[str, ...] = ("ratio",)
+    """The columns that are not peers."""
 
 
 RATIOS = {
@@ -113,6 +117,15 @@ RATIOS = {
         Ratio("Engram's tenants: an update", "CPU time per update, µs", "run 400"),
         Ratio("Engram's tenants: bytes written", "written per update, KB", "run 400"),
         Ratio("Engram's tenants: disk space", "disk use, MB", "run 400"),
+    ],
+    "engram/feed.rs": [
+        Ratio(
+            "Engram's tenants: an update through a feed",
+            "CPU time, µs",
+            "run 400",
+            ours="feed",
+            ignored=("direct", "feed / SQLite"),
+        )
     ],
 }
 
@@ -185,11 +198,12 @@ def summarize(ratio: Ratio, output: list[str]) -> str:
     for title, label, cells in table_rows(output):
         if label != ratio.row or not title.startswith(ratio.table):
             continue
-        cells.pop("ratio", None)
+        for column in ratio.ignored:
+            cells.pop(column, None)
         costs = {name: float(c.split()[0].replace(",", "")) for name, c in cells.items() if c}
         if label.endswith("per second"):
             costs = {name: 1 / rate for name, rate in costs.items()}
-        ours = costs.pop("consilience")
+        ours = costs.pop(ratio.ours)
         peer = min(costs, key=costs.__getitem__)
         return f"| {ratio.workload} | {peer} | {ours / costs[peer]:.2f} |"
     raise ValueError(f"the output has no row {ratio.row!r}")

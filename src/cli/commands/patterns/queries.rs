@@ -340,7 +340,7 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
     }
     ensure(
         !results.is_empty(),
-        format!("no id, label or text contains a keyword of this query: {words}{suffix}"),
+        format!("no id, label or text contains a keyword of the query \"{words}\"{suffix}"),
     )
 }
 

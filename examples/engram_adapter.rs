@@ -8,6 +8,8 @@
 
 pub mod engram_core;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use consilience::{
     BeliefSummary, ConnectionSettings, Error, Host, Observation, Report, Store, Tenant,
 };
@@ -67,6 +69,8 @@ pub struct MemorySpace {
     pub episodes: MemoryStore,
     /// Writes Engram's metrics and its alert log.
     pub service: InMemoryConsolidationService,
+    /// The service has these statistics too, but returns them only with a copy of all patterns.
+    last_run: Mutex<ConsolidationStats>,
 }
 
 impl MemorySpace {
@@ -78,6 +82,7 @@ impl MemorySpace {
             tenant,
             episodes: MemoryStore([].into()),
             service,
+            last_run: Mutex::default(),
         }
     }
 
@@ -90,20 +95,22 @@ impl MemorySpace {
         if report(tenant, &self.episodes, &run.patterns).is_err() {
             return metrics::increment_counter(metrics::CONSOLIDATION_FAILURES_TOTAL, 1);
         }
+        self.last_run().clone_from(&run.stats);
         let merged = beliefs(tenant, run.stats.clone());
         self.service.update_cache(&merged, source);
     }
 
     /// Returns what the server lists.
     pub fn cached_snapshot(&self) -> Option<ConsolidationSnapshot> {
-        let last = self.service.cached_snapshot();
-        match &self.tenant {
-            Some(tenant) => Some(beliefs(
-                tenant,
-                last.map(|run| run.stats).unwrap_or_default(),
-            )),
-            None => last,
-        }
+        let Some(tenant) = &self.tenant else {
+            return self.service.cached_snapshot();
+        };
+        let stats = self.last_run().clone();
+        Some(beliefs(tenant, stats))
+    }
+
+    fn last_run(&self) -> MutexGuard<'_, ConsolidationStats> {
+        self.last_run.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -22,6 +22,7 @@ const SAMPLES: &[&str] = &[
     "v4/02e208a9",
     "v4/2de6791d",
     "v4/ed8b0d28",
+    "v4/ceb84fb8",
 ];
 /// Part of the text of a pattern that each sample has erased.
 const ERASED_TEXT: &str = "zq7xw41";

@@ -7,6 +7,7 @@
 //! The other packages of this workspace use this module too. It is not a stable API.
 
 mod allocator;
+pub mod environment;
 mod interfaces;
 mod retry;
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 pub mod child;
 pub mod contains;
+pub mod files;
 pub mod mount;
 mod samples;
 

@@ -8,6 +8,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::retractor::Retractor;
+use crate::platform::environment;
 use crate::replica::erasure::{self, Cleanup, Erasure, Review};
 use crate::search::Search;
 use crate::writer::{Result, Writer, lock};
@@ -87,7 +88,8 @@ impl Eraser {
         let files = eraser.files.clone();
         let signal = eraser.signal.clone();
         let thread = thread::Builder::new().name("consilience-erase".into());
-        eraser.thread = Some(thread.spawn(move || run(&files, &signal))?);
+        let run = environment::inherit(move || run(&files, &signal));
+        eraser.thread = Some(thread.spawn(run)?);
         Ok(eraser)
     }
 

@@ -17,13 +17,12 @@ use std::io::{self, ErrorKind as Io, Write};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
 use crate::model::ReplicaId;
 use crate::model::codec::digest;
-use crate::platform::{self, FileInfo, Lock, LockFile, Visibility, boot_id};
+use crate::platform::{self, FileInfo, Lock, LockFile, Visibility, boot_id, environment};
 use crate::storage::{DROPS_FORMAT, FormatScan, has_write_before_format};
 use crate::writer::{
     Error, ErrorKind, ErrorReason, Identity, Result, lock as lock_state, milliseconds, random,
@@ -72,7 +71,7 @@ impl State {
     fn new(identity: Identity, format: u32) -> Self {
         // Stores with one replica name share no incarnation, so their first ones order them.
         let number = if identity.replica.is_named() {
-            milliseconds(SystemTime::now()) << RANDOM_BITS | identity.log >> (64 - RANDOM_BITS)
+            milliseconds(environment::now()) << RANDOM_BITS | identity.log >> (64 - RANDOM_BITS)
         } else {
             identity.log
         };
@@ -94,7 +93,7 @@ impl State {
         if !is_in_place || (last_boot != self.boot && !last_boot.is_empty()) {
             // The clock may have been set back.
             let last = self.incarnations.last().map_or(0, |start| start.at + 1);
-            let at = milliseconds(SystemTime::now()).max(last);
+            let at = milliseconds(environment::now()).max(last);
             self.incarnations.push(Incarnation {
                 at,
                 number: random()?,

@@ -8,7 +8,6 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use super::matches::Matches;
 use super::run::{BATCH_SIZE, Run};
@@ -20,6 +19,7 @@ use crate::model::{
     self, Change, Digest, NewDescription, Opinion, Part, Pattern, PatternId, Quote, ReplicaId,
     Snapshot,
 };
+use crate::platform::environment;
 use crate::store::Observation;
 use crate::tombstone::{Admission, EpisodeTimes, Evidence, TombstoneIndex};
 use crate::writer::{Result, milliseconds};
@@ -269,7 +269,7 @@ impl Assignments<'_> {
 
     /// Diffs the observations against the stored patterns. `own` is this store's replica id.
     fn changes(self, own: ReplicaId, groups: &Groups) -> Vec<Change> {
-        let now = milliseconds(SystemTime::now());
+        let now = milliseconds(environment::now());
         let reported: BTreeSet<_> = self
             .by_pattern
             .keys()

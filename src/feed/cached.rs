@@ -13,6 +13,7 @@ use super::overlay::overlay;
 use super::run::Report;
 use crate::beliefs::{BeliefSummaries, BeliefSummary, Beliefs};
 use crate::model::Pattern;
+use crate::platform::environment;
 use crate::store::{FeedCounters, Observation, Space};
 use crate::writer::{ErrorKind, ErrorReason, Result, lock, milliseconds};
 
@@ -185,7 +186,7 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
             Vec::new()
         };
         cache.set_unsaved(unsaved);
-        cache.reported_at = Some(SystemTime::now());
+        cache.reported_at = Some(environment::now());
         cache.stats = stats;
 
         // A failed report may have stored some patterns. Reading them now keeps `snapshot` from
@@ -214,7 +215,7 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
         let updated_at = cache.reported_at.or(cache.last_observed);
         FeedSnapshot {
             beliefs: cache.converted.clone(),
-            updated_at: updated_at.unwrap_or_else(SystemTime::now),
+            updated_at: updated_at.unwrap_or_else(environment::now),
             stats: cache.stats.clone(),
         }
     }
@@ -362,7 +363,7 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
             return Ok(Vec::new());
         }
         let replica = self.feed.spaces.patterns.store.incarnations()?.replica;
-        let now = milliseconds(SystemTime::now());
+        let now = milliseconds(environment::now());
         let unsuppressed = self.feed.unsuppressed(unsaved.to_vec())?;
         Ok(unsuppressed
             .into_iter()

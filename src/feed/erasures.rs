@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use crate::deletion::SpaceErasure;
+use crate::platform::environment;
 use crate::process::Call;
 use crate::store::{Observation, Space};
 use crate::tombstone::{Erased, TombstoneIndex};
@@ -26,7 +27,7 @@ impl ErasureFilter {
             erased: tombstones.erased().clone(),
             erasure: space.call(Call::space_erasure)?,
             dropped: Cell::new(0),
-            oldest: milliseconds(SystemTime::now()).into(),
+            oldest: milliseconds(environment::now()).into(),
         })
     }
 

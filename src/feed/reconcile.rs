@@ -9,10 +9,10 @@
 //! concurrent write has kept alive of the undone pattern is visible.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::SystemTime;
 
 use super::run::Run;
 use crate::model::{Change, Pattern, PatternId};
+use crate::platform::environment;
 use crate::tombstone::{Related, Suspect, Verdict};
 use crate::writer::{ErrorKind, Result, milliseconds, random};
 
@@ -35,7 +35,7 @@ impl Run<'_> {
             }
             tombstones.spare_growing(&related);
 
-            let now = milliseconds(SystemTime::now());
+            let now = milliseconds(environment::now());
             let suspects = tombstones.suspects(&related);
             let mut changes = tombstones.retractions(&related);
             changes.extend(tombstones.restore_rewritten(&related, now, random()?));

@@ -11,11 +11,16 @@ use crate::model::{
     Embedding, EpisodeId, Label, NewDescription, Observation, Opinion, Part, Pattern, PatternId,
     ReplicaId, Snapshot, drop_excess_episodes,
 };
+use crate::platform::environment::{Limit, lowered};
 use crate::tombstone::TombstoneIndex;
 
 /// A pattern with this many episodes is continued. Its tombstone then has the capacity for enough
 /// new evidence to outweigh them, which ends at about 21,000.
 const PART_EPISODES: usize = 16_384;
+
+fn part_episodes() -> usize {
+    lowered(Limit::Continuation).unwrap_or(PART_EPISODES)
+}
 
 /// The stored patterns of one series.
 pub struct Series<'a> {
@@ -80,7 +85,7 @@ impl<'a> Series<'a> {
             return vec![new];
         };
         let last = self.parts().next_back();
-        let capacity = PART_EPISODES.saturating_sub(last.map_or(0, |last| last.episodes.len()));
+        let capacity = part_episodes().saturating_sub(last.map_or(0, |last| last.episodes.len()));
         if self.continuations.is_empty() && new.episodes.len() <= capacity {
             return vec![new];
         }
@@ -109,7 +114,7 @@ impl<'a> Series<'a> {
         };
         for id in later_ids
             .filter(is_free)
-            .take(episodes.len().div_ceil(PART_EPISODES))
+            .take(episodes.len().div_ceil(part_episodes()))
         {
             let description = NewDescription {
                 // An embedding without a label would require disk format 2.
@@ -117,7 +122,7 @@ impl<'a> Series<'a> {
                 embedding: Embedding::f32(meaning).ok(),
                 ..NewDescription::default()
             };
-            let fitting = episodes.by_ref().take(PART_EPISODES).collect();
+            let fitting = episodes.by_ref().take(part_episodes()).collect();
             divided.push(observation(id, fitting, Some(description)));
         }
 

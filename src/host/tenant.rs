@@ -8,6 +8,7 @@ use twox_hash::XxHash64;
 use crate::beliefs::BeliefSummary;
 use crate::feed::{CachedFeed, FeedSnapshot, Report, with_suffix};
 use crate::model::{EpisodeId, PatternId, SpaceName};
+use crate::platform::environment;
 use crate::search::Keywords;
 use crate::store::{BeliefHit, Observation, Space, Store};
 use crate::tombstone::TombstoneIndex;
@@ -109,7 +110,7 @@ impl Tenant {
     pub fn updated_at(&self) -> SystemTime {
         match self.snapshot() {
             Some(snapshot) => snapshot.updated_at,
-            None => SystemTime::now(),
+            None => environment::now(),
         }
     }
 

@@ -18,6 +18,7 @@ use self::rows::{
     ACTIVE_CHECKSUM, BLOCKS, HAS_BLOCKS, Kind, POSITION, REWRITE, SEALED_CHECKSUMS, is_of_pattern,
 };
 use super::sharing::lock;
+use crate::platform::environment::{Limit, lowered};
 
 /// Index updates by key. A `None` value deletes the row.
 pub type Batch = BTreeMap<Arc<[u8]>, Option<Arc<[u8]>>>;
@@ -62,7 +63,11 @@ pub trait Index: Send + Sync {
 
     /// The sizes at which patterns are divided. Any limits can read what others have written.
     fn block_limits(&self) -> BlockLimits {
-        BlockLimits::DEFAULT
+        let default = BlockLimits::DEFAULT;
+        BlockLimits {
+            pattern_min: lowered(Limit::SmallPattern).unwrap_or(default.pattern_min),
+            block_max: lowered(Limit::Block).unwrap_or(default.block_max),
+        }
     }
 }
 

@@ -5,13 +5,14 @@
 
 use std::collections::BTreeSet;
 use std::thread::sleep;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use super::handle::Store;
 use super::space::{Space, parse_ids, timestamped};
 use super::transport::Versions;
 use crate::model::codec::key;
 use crate::model::{Change, Digest, Dot, PatternId, SpaceName};
+use crate::platform::environment;
 use crate::process::ErasedNode;
 use crate::process::{Call, NetworkCall};
 use crate::replica::erasure::{ALL_PATTERNS, Erasure, PATTERNS_MAX, REMOVAL_BATCH};
@@ -167,7 +168,7 @@ impl Space {
         if let Some(tombstones) = &tombstones {
             // The time also covers the episodes that no pattern and no tombstone has recorded.
             let header = ErasedHeader::read(tombstones.get(ErasedHeader::ID)?.as_ref());
-            let updates = header.erase_space(milliseconds(SystemTime::now()))?;
+            let updates = header.erase_space(milliseconds(environment::now()))?;
             tombstones.change_all(timestamped(updates))?;
         }
 

@@ -13,6 +13,7 @@ use crate::model::{
     self, Embedding, EpisodeId, Invalid, Label, Metadata, NewDescription, Pattern, PatternId,
     Quote, Ratio, Text,
 };
+use crate::platform::environment;
 use crate::writer::{Error, Result};
 use crate::writer::{Writes, milliseconds, time};
 
@@ -224,7 +225,7 @@ impl Observation {
     pub(crate) fn into_change(self) -> Result<(model::Change, u64)> {
         Ok((
             model::Change::Observe(self.validate()?),
-            milliseconds(SystemTime::now()),
+            milliseconds(environment::now()),
         ))
     }
 

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::SystemTime;
 
 use serde::de::DeserializeOwned;
 
@@ -13,6 +12,7 @@ use super::handle::Store;
 use super::observation::Observation;
 use crate::deletion::Shows;
 use crate::model::{Change, Digest, EpisodeId, Invalid, Pattern, PatternId, SpaceName};
+use crate::platform::environment;
 use crate::process::{Call, Local, Request};
 use crate::tombstone::{BY_MEANING, space_of};
 use crate::writer::{Error, ErrorKind, Reported, Result, Writes, lock, milliseconds};
@@ -342,6 +342,6 @@ where
 
 /// Timestamps changes with the current time.
 pub(crate) fn timestamped(changes: impl IntoIterator<Item = Change>) -> Writes {
-    let now = milliseconds(SystemTime::now());
+    let now = milliseconds(environment::now());
     Arc::new(changes.into_iter().map(|change| (change, now)).collect())
 }

@@ -16,6 +16,7 @@ use crate::model::{
     Actor, Change, Dot, EPISODES_MAX, Entries, Entry, EpisodeId, Event, Hash4, Key, Label, Pattern,
     PatternId, Planned, Removed, Stamp, Text, drop_excess_episodes,
 };
+use crate::platform::environment;
 use crate::process::{Call, Capability};
 use crate::replica::State;
 use crate::tombstone::{
@@ -216,7 +217,7 @@ impl Trash<'_> {
         if !keeps_content(tombstone) {
             return Ok(None);
         }
-        let now = milliseconds(SystemTime::now());
+        let now = milliseconds(environment::now());
         let record = Tombstone::read(tombstone);
         let Some((at, by)) = record.kept.clone().filter(|_| !record.is_expired(now)) else {
             return Ok(None);
@@ -280,7 +281,7 @@ impl Trash<'_> {
             return Ok(());
         };
 
-        let now = milliseconds(SystemTime::now());
+        let now = milliseconds(environment::now());
         let mut dot = Dot {
             actor: Actor::new(random()?),
             counter: 0,
@@ -508,7 +509,7 @@ impl Trash<'_> {
         if let Some(stored) = &stored {
             let is_hidden = !stored.sources.has_manual_writes && self.hidden_ids()?.contains(id);
             if !is_hidden || record.kept.is_none() && stored.embedding.is_some() {
-                if !has_lost_text(stored, tombstone, milliseconds(SystemTime::now())) {
+                if !has_lost_text(stored, tombstone, milliseconds(environment::now())) {
                     return Ok(restored);
                 }
                 label = stored.label.as_ref().or(label);
@@ -551,7 +552,7 @@ impl Trash<'_> {
                 .change(Change::Undo(id.clone(), BTreeSet::new()))?;
         }
 
-        let at = milliseconds(SystemTime::now());
+        let at = milliseconds(environment::now());
         let by = self.space.store.incarnations()?.replica;
         let change = Change::Observe(restored);
         let shown = change.plan(
@@ -585,7 +586,7 @@ impl Trash<'_> {
 /// Reads a tombstone, and hides content that has expired but has not been swept yet.
 fn read_unexpired(mut tombstone: Pattern) -> (Tombstone, Pattern) {
     let mut record = Tombstone::read(&tombstone);
-    if record.is_expired(milliseconds(SystemTime::now())) {
+    if record.is_expired(milliseconds(environment::now())) {
         record.kept = None;
         tombstone.label = None;
         tombstone.text = None;

@@ -12,9 +12,9 @@
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use super::system::milliseconds;
+use crate::platform::environment;
 use crate::platform::{self, Visibility};
 
 const FILE_NAME: &str = "clock";
@@ -79,7 +79,7 @@ impl Clock {
     pub fn confirm(&mut self) -> u64 {
         let saved = self.path.as_deref().and_then(Readings::load);
         let before = self.readings.or(saved).unwrap_or_default();
-        let after = before.after_reading(milliseconds(SystemTime::now()));
+        let after = before.after_reading(milliseconds(environment::now()));
         self.readings = Some(after);
 
         if let Some(path) = &self.path

@@ -1,13 +1,13 @@
 //! Gives the erasure protocol of `replica/erasure.rs` access to the spaces of a store.
 
 use std::sync::atomic::Ordering;
-use std::time::SystemTime;
 
 use super::error::{Error, Result};
 use super::handle::Writer;
 use super::restrictions::unless_dropped;
 use super::system::{milliseconds, random};
 use crate::model::{Change, Key, SpaceName};
+use crate::platform::environment;
 use crate::replica::erasure::{ALL_PATTERNS, EVENTS_MAX, Erasure, ErasureIo};
 use crate::replica::{self, AnyReplica};
 use crate::storage::lock;
@@ -33,7 +33,7 @@ impl Erasure {
 }
 
 fn now() -> u64 {
-    milliseconds(SystemTime::now()) / 1000
+    milliseconds(environment::now()) / 1000
 }
 
 impl ErasureIo for &Writer {

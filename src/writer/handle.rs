@@ -18,6 +18,7 @@ use super::thread::index_source::IndexSource;
 use super::thread::job::{GROUP_COMMIT, Job, JobKind};
 use super::thread::latencies::Latencies;
 use crate::model::{ReplicaId, SpaceName};
+use crate::platform::environment;
 use crate::replica;
 use crate::storage::{Files, Reader, SpaceReplica, lock};
 
@@ -113,7 +114,7 @@ impl Writer {
 
         let handle = thread::Builder::new()
             .name("consilience-writer".into())
-            .spawn(run)?;
+            .spawn(environment::inherit(run))?;
         Ok(Self {
             jobs,
             thread: Arc::new(JoinOnDrop(Some(handle))),

@@ -1,10 +1,10 @@
 //! Time and randomness from the operating system, which the lower layers take as arguments.
 
-use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::error::Result;
 use crate::model::TIME_MAX;
+use crate::platform::environment;
 
 /// Converts `time` to milliseconds since the Unix epoch, clamped to the range that dumps can
 /// represent.
@@ -22,5 +22,5 @@ pub fn time(milliseconds: u64) -> SystemTime {
 
 /// Returns a random number from the operating system.
 pub fn random() -> Result<u64> {
-    getrandom::u64().map_err(|error| io::Error::other(error.to_string()).into())
+    Ok(environment::random()?)
 }

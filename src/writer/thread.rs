@@ -27,7 +27,7 @@ use super::error::{Error, ErrorKind, Result, closed};
 use super::shared::{Commit, Shared, View};
 use crate::model::codec::{encode, read};
 use crate::model::{Author, Dot, SpaceName};
-use crate::platform::boot_id;
+use crate::platform::{boot_id, environment};
 use crate::replica::Replica;
 use crate::storage::{Checkpoint, Disk, Files, Index, SledIndex, SpaceReplica, SpaceStorage, lock};
 use crate::tombstone;
@@ -317,7 +317,8 @@ impl WriterThread {
     }
 
     fn open_replica(&mut self, name: &SpaceName, storage: SpaceStorage) -> Result<()> {
-        let random = Box::new(|| getrandom::u64().expect("the OS random number generator failed"));
+        let random =
+            Box::new(|| environment::random().expect("the OS random number generator failed"));
         let mut replica = Replica::open(name.as_str(), self.author, storage, random)?;
         replica.set_cut(self.compaction.cut());
         self.replicas.insert(name.clone(), replica);

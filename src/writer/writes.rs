@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
-use std::time::SystemTime;
 
 use super::error::{Error, ErrorKind, Result, closed};
 use super::handle::Writer;
@@ -17,6 +16,7 @@ use crate::model::{
     Actor, Change, ContentDigests, Dot, EpisodeId, Event, Pattern, PatternId, Planned, ReplicaId,
     SpaceName, Stamp,
 };
+use crate::platform::environment;
 use crate::replica::{self, BatchOutcome, Client, Next, Response, State, VersionRow};
 use crate::storage::{SpaceReplica, lock};
 use crate::tombstone::{self, Retraction};
@@ -140,7 +140,7 @@ impl Writer {
     /// or the pattern is written again.
     pub fn forget(&self, space: SpaceName, ids: Vec<PatternId>, by: String) -> Result<usize> {
         let tombstone_space = tombstone::space_of(&space);
-        let at = milliseconds(SystemTime::now());
+        let at = milliseconds(environment::now());
         self.wait(OWN_COMMIT, move |writer| {
             writer.check_not_fenced(&space)?;
             writer.create_space(&tombstone_space)?;

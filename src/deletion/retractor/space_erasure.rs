@@ -10,11 +10,11 @@
 //! Unix milliseconds.
 
 use std::collections::BTreeSet;
-use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Actor, Change, Dot, EpisodeId, PatternId, SpaceName};
+use crate::platform::environment;
 use crate::replica::erasure::{self, ALL_PATTERNS, Erasure, REMOVAL_BATCH};
 use crate::tombstone::space_of;
 use crate::writer::{Result, Writer, milliseconds};
@@ -42,7 +42,7 @@ pub struct EngineWrites {
 
 impl SpaceErasure {
     pub fn is_in_future(&self) -> bool {
-        self.cutoff > milliseconds(SystemTime::now())
+        self.cutoff > milliseconds(environment::now())
     }
 }
 
@@ -77,7 +77,7 @@ pub fn record(writer: &Writer, space: &SpaceName, batch: EngineWrites) -> Result
 pub fn apply(writer: &Writer, space: &SpaceName, time: u64) -> Result<SpaceErasure> {
     let rows = read(writer, space)?;
     let mut obsolete = BTreeSet::new();
-    let mut cutoff = time.min(milliseconds(SystemTime::now()));
+    let mut cutoff = time.min(milliseconds(environment::now()));
     for row in &rows {
         if let Some([erasure, saved]) = parse(row, "cutoff-") {
             if erasure == time {

@@ -16,6 +16,7 @@ use tempfile::SpooledTempFile;
 
 use super::segments::Segments;
 use crate::model::codec::{encode, read};
+use crate::platform::environment::{self, Limit};
 use crate::platform::{self, Visibility};
 use crate::replica::Position;
 use crate::storage::sharing::lock;
@@ -60,7 +61,7 @@ pub trait Files: Send + Sync {
 
     /// The size in bytes above which the log rotates to a new file.
     fn file_max(&self) -> u64 {
-        FILE_MAX
+        environment::lowered(Limit::LogFile).map_or(FILE_MAX, |bytes| bytes as u64)
     }
 
     /// Whether the files outlive the process.
@@ -231,6 +232,7 @@ impl Files for LogDirectory {
             return Ok(());
         }
 
+        environment::before_log_change(0)?;
         self.trim()?;
         self.segments.create(start)?;
         let mut tail = lock(&self.tail);
@@ -240,6 +242,7 @@ impl Files for LogDirectory {
     }
 
     fn delete(&self, start: Position) -> io::Result<()> {
+        environment::before_log_change(0)?;
         self.segments.delete(start)
     }
 
@@ -261,6 +264,7 @@ impl Files for LogDirectory {
     }
 
     fn write(&self, at: Position, bytes: &[u8]) -> io::Result<()> {
+        environment::before_log_change(bytes.len())?;
         let (start, file) = self.segments.writable(at)?;
         let mut tail = lock(&self.tail);
         let end = at + bytes.len() as u64;
@@ -309,7 +313,10 @@ impl Files for LogDirectory {
             return Ok(0);
         }
 
-        platform::free_space(self.segments.path())
+        match environment::current().and_then(|simulated| simulated.free_space()) {
+            Some(bytes) => Ok(bytes),
+            None => platform::free_space(self.segments.path()),
+        }
     }
 
     fn write_shutdown_marker(&self, content: &[u8]) -> io::Result<()> {

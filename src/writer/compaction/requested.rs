@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::SystemTime;
 
 use tracing::Span;
 
 use super::state::{Origin, Pass};
 use crate::model::SpaceName;
+use crate::platform::environment;
 use crate::replica::Position;
 use crate::storage::{Index, lock};
 use crate::writer::error::{Error, ErrorKind, Result};
@@ -59,7 +59,7 @@ impl Writer {
     /// records: rewriting it could lose patterns, so that is left to an explicit repair.
     pub fn compact(&self) -> Result<()> {
         self.check_no_damaged_records()?;
-        self.expire_all(milliseconds(SystemTime::now()))?;
+        self.expire_all(milliseconds(environment::now()))?;
         self.rewrite()
     }
 

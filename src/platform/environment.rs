@@ -1,0 +1,105 @@
+//! The clock, the randomness and the size limits of a store, which a simulation can replace.
+//!
+//! A replacement applies to one thread, and to the threads that a store starts from it. Without the
+//! feature `internals`, nothing can be replaced. Keys and nonces never come from here.
+
+use std::cell::RefCell;
+use std::io;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+/// A size that tests lower, so that little data reaches the code for large stores.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Limit {
+    /// The bytes after which the log starts a new file.
+    LogFile,
+    /// The bytes of memory from which a pattern is divided into blocks.
+    SmallPattern,
+    /// The bytes after which a block is split.
+    Block,
+    /// The episodes after which a feed starts a continuation.
+    Continuation,
+}
+
+/// What a simulation provides in place of the real world. `None` keeps the real value.
+pub trait Environment: Send + Sync {
+    /// The wall-clock time.
+    fn now(&self) -> Option<SystemTime> {
+        None
+    }
+
+    /// The next random number.
+    fn random(&self) -> Option<u64> {
+        None
+    }
+
+    /// The value of a size limit.
+    fn limit(&self, _limit: Limit) -> Option<usize> {
+        None
+    }
+
+    /// The bytes that are free on the disk of the log.
+    fn free_space(&self) -> Option<u64> {
+        None
+    }
+
+    /// Runs before a log file is created, deleted, or grows by `bytes`. An error fails that change.
+    fn before_log_change(&self, _bytes: usize) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+thread_local! {
+    static CURRENT: RefCell<Option<Arc<dyn Environment>>> = const { RefCell::new(None) };
+}
+
+/// Returns the replacement of this thread, if it has one.
+pub(crate) fn current() -> Option<Arc<dyn Environment>> {
+    if cfg!(feature = "internals") {
+        CURRENT.with_borrow(Clone::clone)
+    } else {
+        None
+    }
+}
+
+/// Replaces the environment of this thread until the next call.
+#[cfg(feature = "internals")]
+pub fn enter(environment: Arc<dyn Environment>) {
+    CURRENT.set(Some(environment));
+}
+
+/// Wraps the function of a new thread, so that it runs in the environment of this one.
+pub(crate) fn inherit<T>(run: impl FnOnce() -> T) -> impl FnOnce() -> T {
+    let environment = current();
+    move || {
+        CURRENT.set(environment);
+        run()
+    }
+}
+
+/// Returns the wall-clock time.
+pub(crate) fn now() -> SystemTime {
+    let simulated = current().and_then(|environment| environment.now());
+    simulated.unwrap_or_else(SystemTime::now)
+}
+
+/// Returns a random number for an id or a salt.
+pub(crate) fn random() -> io::Result<u64> {
+    match current().and_then(|environment| environment.random()) {
+        Some(number) => Ok(number),
+        None => getrandom::u64().map_err(|error| io::Error::other(error.to_string())),
+    }
+}
+
+/// Returns the value to which a simulation has lowered `limit`.
+pub(crate) fn lowered(limit: Limit) -> Option<usize> {
+    current()?.limit(limit)
+}
+
+/// See [`Environment::before_log_change`].
+pub(crate) fn before_log_change(bytes: usize) -> io::Result<()> {
+    match current() {
+        Some(environment) => environment.before_log_change(bytes),
+        None => Ok(()),
+    }
+}

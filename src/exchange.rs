@@ -316,6 +316,9 @@ impl Exchanger {
         let pending = progress.iter().filter(|request| !request.is_complete);
         let pending: BTreeSet<_> = pending.map(|request| &request.id).collect();
 
+        let mut damaged = self.store.status_without_roots()?.spaces;
+        damaged.retain(|space| space.lost > 0);
+
         let mut failure = None;
         for (name, space) in spaces {
             let erasures = Erasures::new(&space.name, &requests, &progress);
@@ -333,6 +336,7 @@ impl Exchanger {
                     store: &self.store,
                     folder: &self.folder,
                     scan: &scan,
+                    has_losses: damaged.iter().any(|status| status.name == space.name),
                     space,
                     generation,
                     name,

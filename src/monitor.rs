@@ -284,7 +284,12 @@ impl State {
             .as_ref()
             .map(|why| format!("The last write failed: {why}."));
         let read_only = is_read_only.then(|| "The store is read-only.".into());
-        let lost = spaces.iter().filter(|space| space.lost > 0);
+        let damage = self.last.damage.iter();
+        let damage =
+            damage.map(|what| format!("The store is damaged: {what}: run `consilience verify`."));
+        let lost = spaces
+            .iter()
+            .filter(|space| space.lost > 0 && !space.name.is_hidden());
         let lost = lost.map(|SpaceStatus { name, lost, .. }| {
             format!("Patterns in space {name} are lost ({lost}): run `consilience verify`.")
         });
@@ -310,6 +315,7 @@ impl State {
             .chain(settings)
             .chain(disconnected)
             .chain(lost)
+            .chain(damage)
             .chain(waiting)
             .chain(new)
     }
@@ -451,6 +457,7 @@ mod tests {
             "traffic": { "sent": 0, "received": 0 }, "failure": null,
         });
         Reading {
+            damage: Vec::new(),
             is_connected: true,
             settings_problem: None,
             withholds_beliefs: false,

@@ -15,10 +15,13 @@ mod log;
 mod newest;
 mod panics;
 mod reader;
+mod rebuild;
 mod sharing;
 #[cfg(feature = "internals")]
 mod sim;
 mod space;
+mod starts;
+mod unmarked;
 
 pub use blocks::Detail;
 pub use disk::Disk;

@@ -6,8 +6,11 @@ mod blocks;
 #[cfg(target_os = "linux")]
 mod full_disk;
 mod kill;
+#[cfg(all(unix, feature = "net"))]
+mod lost_files;
 mod mixed_files;
 #[cfg(target_os = "linux")]
 mod power;
+mod repairs;
 mod short_lived;
 mod storage;

@@ -8,7 +8,9 @@ Short commands run on a small and a large store. Loads, dumps and imports of a n
 import argparse
 import random
 from pathlib import Path
+from shutil import rmtree
 from statistics import median
+from uuid import uuid4
 
 from ..common.command import Cost, command, hide_model, run, scratch
 from ..common.measure import print_table
@@ -77,8 +79,22 @@ def measure_store(folder: Path, count: int) -> dict[str, Cost]:
     }
 
 
+def measure_rebuild(folder: Path, events: int) -> Cost:
+    """Rebuild the index of 2,000 beliefs, to one of which each event has added two episodes."""
+    store, file = folder / "store", folder / "reports.jsonl"
+    with file.open("w") as reports:
+        for number in range(events):
+            reports.write(
+                f'{{"pattern": "b{number % 2_000}", "confidence": 0.5,'
+                f' "episodes": ["{uuid4()}", "{uuid4()}"]}}\n'
+            )
+    run(command(store, "load", "--as-observations", file))
+    rmtree(store / "index")
+    return run(command(store, "get", "b0"))
+
+
 def main() -> None:
-    """Print one table for each store, and one for the imports."""
+    """Print one table for each store and rebuild, and one for the imports."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("patterns", nargs="?", type=int, default=100_000)
     parser.add_argument("--lines", type=int, default=20_000, help="the length of the note")
@@ -88,6 +104,9 @@ def main() -> None:
     for count in (SMALL, options.patterns):
         with scratch() as folder:
             print_costs(f"{count:,} patterns", measure_store(folder, count))
+    for events in (options.patterns, 10 * options.patterns):
+        with scratch() as folder:
+            print_costs(f"{events:,} events", {"rebuild": measure_rebuild(folder, events)})
     with scratch() as folder:
         imports = measure_imports(folder, options.lines)
     print_costs(f"`mcp --import`, {options.lines:,} lines", imports)

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::ReplicaId;
 use crate::model::codec::digest;
 use crate::platform::{self, FileInfo, Lock, LockFile, Visibility, boot_id, environment};
-use crate::storage::{DROPS_FORMAT, FormatScan, has_write_before_format};
+use crate::storage::{DROPS_FORMAT, Files, FormatScan, LogDirectory, has_write_before_format};
 use crate::writer::{
     Error, ErrorKind, ErrorReason, Identity, Result, lock as lock_state, milliseconds, random,
 };
@@ -49,6 +49,8 @@ const RANDOM_BITS: u32 = 20;
 /// The directory of an open store. The lock is held until this is dropped.
 pub struct StoreDir {
     directory: PathBuf,
+    /// Keeps other processes out if `LOCK` is deleted. Released first, so the next holder gets both.
+    _log_lock: Option<LockFile>,
     lock: LockFile,
     state: Mutex<State>,
     is_read_only: bool,
@@ -151,6 +153,10 @@ impl StoreDir {
         let (lock, is_read_only) = lock(directory)?;
         // Read again under the lock, since another process may have created the store.
         let stored = read_format(directory)?;
+        if stored.is_none() {
+            create_log(directory).map_err(context)?;
+        }
+        let log_lock = lock_log(directory, is_read_only)?;
         if stored.is_some() && !is_read_only {
             platform::remove_leftovers(directory);
         }
@@ -186,6 +192,7 @@ impl StoreDir {
         let store_dir = Self {
             directory,
             lock,
+            _log_lock: log_lock,
             state: Mutex::new(state),
             is_read_only,
         };
@@ -420,6 +427,24 @@ pub fn replace_file(
     platform::sync_directory(directory)
 }
 
+/// Creates an empty log. It precedes `FORMAT`, so that a store without log files has lost them.
+fn create_log(directory: &Path) -> io::Result<()> {
+    let log = LogDirectory::open(&directory.join("log"))?;
+    if log.list()?.is_empty() {
+        log.create(0)?;
+    }
+    Ok(())
+}
+
+/// Whether `path` is a directory with no more than [`create_log`] puts there.
+fn is_new_log(path: &Path) -> bool {
+    let is_new = |file: fs::DirEntry| {
+        file.path().extension() == Some("log".as_ref())
+            && matches!(file.metadata(), Ok(file) if file.len() == 0)
+    };
+    fs::read_dir(path).is_ok_and(|mut files| files.all(|file| file.is_ok_and(is_new)))
+}
+
 /// Whether the directory contains log files.
 fn has_log(directory: &Path) -> bool {
     let mut files = fs::read_dir(directory.join("log"))
@@ -473,6 +498,9 @@ fn is_unused(directory: &Path) -> io::Result<bool> {
         let name = entry?.file_name();
         let is_temporary = name.to_string_lossy().starts_with(".tmp");
         // A freshly formatted volume contains `lost+found`.
+        if name == "log" && is_new_log(&directory.join(&name)) {
+            continue;
+        }
         if !is_temporary
             && !matches!(
                 name.to_str(),
@@ -542,6 +570,25 @@ pub fn lock(directory: &Path) -> Result<(LockFile, bool)> {
         let _ = file.set_len(0);
     }
     Ok((file, is_read_only))
+}
+
+/// Locks the directory of the log, where the system and the file system support that.
+fn lock_log(directory: &Path, is_read_only: bool) -> Result<Option<LockFile>> {
+    let Some(file) = File::open(directory.join("log"))
+        .ok()
+        .filter(|_| !is_read_only)
+    else {
+        return Ok(None);
+    };
+    let file = LockFile::new(file);
+    if matches!(file.try_lock(Lock::Exclusive), Ok(false)) {
+        let message = format!(
+            "the store in {} is open in another process",
+            directory.display()
+        );
+        return Err(Error::locked(ErrorReason::StoreInUse, message));
+    }
+    Ok(Some(file))
 }
 
 /// Parses `FORMAT`, or returns `None` if it is missing. The flag is true if the file is the

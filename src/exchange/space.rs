@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use super::folder::{FileInfo, Folder, Name, Scan, SharedFile};
 use super::outcome::Exchanged;
 use crate::model::Versions;
+use crate::process::Call;
 use crate::replica::exchange::{Erasures, ExchangeIo, Header, Kind, exchange};
 use crate::replica::{self, BatchOutcome, VersionRow};
 use crate::store::{self, Space, Store};
@@ -15,6 +16,7 @@ const BATCH_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 const CANNOT_APPLY: &str =
     "some files cannot be applied; another node will replace them at its next exchange";
+const NOT_RESTORED: &str = "some patterns are lost until another node has synced with this folder";
 const NOT_ARRIVED: &str = "some files depend on earlier files that have not arrived yet";
 
 /// Gives the exchange protocol access to one space and its files in the shared folder.
@@ -27,6 +29,8 @@ pub struct SharedSpace<'a> {
     pub generation: u32,
     pub name: Name,
     pub may_replace_others: bool,
+    /// Whether the space had lost patterns when the exchange began.
+    pub has_losses: bool,
     pub problems: Vec<String>,
     /// The versions that the protocol last saw. It writes whatever the folder lacks of them.
     pub compared: store::Versions,
@@ -104,6 +108,10 @@ impl ExchangeIo for SharedSpace<'_> {
         self.may_replace_others
     }
 
+    fn has_losses(&self) -> bool {
+        self.has_losses
+    }
+
     fn is_crowded(&self) -> bool {
         self.scan.is_crowded
     }
@@ -139,6 +147,9 @@ impl SharedSpace<'_> {
 
         if stats.failed > 0 {
             self.problems.push(CANNOT_APPLY.into());
+        }
+        if self.has_losses && self.space.call(Call::end).is_err() {
+            self.problems.push(NOT_RESTORED.into());
         }
         if stats.waiting > 0 {
             self.problems.push(NOT_ARRIVED.into());

@@ -158,7 +158,10 @@ impl Keyring {
             return Ok(shared.family_key());
         }
         let in_file = match self.usage {
-            None => return read_or_create(&self.stored, STORE_REMEDY),
+            None => {
+                self.check_not_outdated()?;
+                return read_or_create(&self.stored, STORE_REMEDY);
+            }
             Some(KeyFileUse::Override) => self.read_or_create_override(),
             Some(KeyFileUse::ReadWrite) if self.state()?.history.used.is_empty() => {
                 read_or_create(&self.key_file, KEY_FILE_REMEDY)
@@ -336,12 +339,30 @@ impl Keyring {
     /// Returns each of the store's files that would keep a node from starting, and why.
     pub fn damaged(&self) -> impl Iterator<Item = (PathBuf, Error)> {
         let check_key = |_: &_| {
+            self.check_not_outdated()?;
             self.stored_key()?
                 .map(drop)
                 .ok_or(damaged(&self.stored, STORE_REMEDY))
         };
         let history = self.history.check(|_| self.read_history().map(drop));
         self.stored.check(check_key).into_iter().chain(history)
+    }
+
+    /// Fails if an older copy of the store's key file has been put back, because a node that was
+    /// excluded has that key.
+    fn check_not_outdated(&self) -> Result<()> {
+        // Unreadable files are reported where they are needed.
+        if let Ok(state) = self.state()
+            && let Some(key) = &state.stored
+            && state.history.is_past(key)
+            && state.history.overrides.is_empty()
+            && matches!(state.former.find(key), Some(former) if former.is_of_family)
+        {
+            return Err(self
+                .stored
+                .damaged("its key has been replaced", STORE_REMEDY));
+        }
+        Ok(())
     }
 
     /// Changes the key from `old` to `new`. After an error, the key has not changed.

@@ -374,7 +374,8 @@ impl SpaceName {
     }
 
     /// Returns whether this is an internal space that is hidden from applications.
-    pub(crate) fn is_hidden(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_hidden(&self) -> bool {
         self.is_membership_space()
             || is_digest(self.0.trim_start_matches('.').strip_prefix(&REMOVED[1..]))
     }

@@ -375,7 +375,7 @@ impl NewDescription {
     }
 
     /// Returns the content blobs in the order of [`Description::contents`].
-    fn contents(&self) -> [Option<Content>; 3] {
+    pub(super) fn contents(&self) -> [Option<Content>; 3] {
         [
             self.embedding.clone().map(Content::Embedding),
             self.text.clone().map(Content::Text),

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::codec::content_digest;
-use super::description::{Content, Description, DescriptionParts, Stamp};
+use super::description::{Content, Description, DescriptionParts, NewDescription, Stamp};
 use super::entries::Entries;
 use super::event::{Entry, Parts};
-use super::ids::{Dot, EpisodeId, PatternId, ReplicaId, Text};
+use super::ids::{Digest, Dot, EpisodeId, PatternId, ReplicaId, Text};
 use super::opinion::Opinion;
 
 /// The writes and removals needed to carry out a [`Change`](super::Change).
@@ -87,6 +87,40 @@ impl Planned {
             }
         };
         texts.iter().zip(1..).map(plan).collect()
+    }
+
+    /// Plans an event that writes the description of the entry `dot` again, with those contents of
+    /// `new` that it refers to and that are `missing`. Returns `None` if there are none.
+    pub fn resupply(
+        pattern: &PatternId,
+        (dot, entry): (&Dot, &Entry),
+        new: &NewDescription,
+        missing: &BTreeSet<Digest>,
+    ) -> Option<Self> {
+        let old = entry.description.as_ref()?;
+        let is_needed = |content: &Content| {
+            let digest = content_digest(pattern, content);
+            old.digest_of(content) == Some(digest) && missing.contains(&digest)
+        };
+        let contents: Vec<_> = new
+            .contents()
+            .into_iter()
+            .flatten()
+            .filter(is_needed)
+            .collect();
+        if contents.is_empty() {
+            return None;
+        }
+
+        let replaced = Entries::from_iter([(dot.clone(), entry.clone())]);
+        Some(Self {
+            writes: Entry {
+                description: Some(old.clone()),
+                ..Entry::default()
+            },
+            removes: parts_of(&replaced, &BTreeSet::new(), |_, _| false, old.parts()),
+            contents,
+        })
     }
 
     /// Plans an event that removes the opinions of `replicas`, except for the pattern's last one.

@@ -84,6 +84,7 @@ impl Reader {
         Ok(Reading {
             is_connected,
             settings_problem,
+            damage: self.store.maintenance().known_damage()?,
             withholds_beliefs: self.store.withholds_beliefs()?,
             status,
             unknown_roots,

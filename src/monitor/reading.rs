@@ -18,6 +18,8 @@ pub struct Reading {
     /// Whether readers get no beliefs, because the store has yet to sync with a configured peer.
     pub withholds_beliefs: bool,
     pub status: Status,
+    /// Descriptions of the damage to the log and to internal spaces.
+    pub damage: Vec<String>,
     /// The spaces whose root in `status` has not been computed.
     pub unknown_roots: BTreeSet<SpaceName>,
     pub peers: Vec<PeerStatus>,

@@ -132,6 +132,7 @@ impl Driver {
         } = resources;
         let key = ClusterKey(files.keyring.start()?.bytes);
         let mut saved = files.saved()?;
+        files.copy_policy();
         saved.zone = settings.zone.clone().unwrap_or(saved.zone);
         if settings.is_offline || (settings.peers.is_empty() && !settings.keeps_saved_peers) {
             saved.configured.clear();

@@ -1,15 +1,21 @@
 //! The network's files in the store directory: the node's identity, saved peers, and the spaces
 //! that were chosen, added or paused. A damaged file is reported and left in place.
+//!
+//! The default [`Policy`] shares everything, so a file that is missing or outdated must not decide
+//! it. Both JSON files hold a numbered copy, and the newer copy restores the other file. Earlier
+//! versions drop the copy when they write a file, whose content then counts as it is.
 
 use std::io;
 use std::path::PathBuf;
 
 use libp2p::identity::Keypair;
+use serde::{Deserialize, Serialize};
 
 use super::proto::Saved;
 use crate::directory::PrivateFile;
 use crate::keys::{KeyFileUse, Keyring, NETWORK_KEY};
 use crate::model::SavedSpaces;
+use crate::process::Admission;
 use crate::writer::{Error, Result};
 
 /// The file that holds [`Saved`].
@@ -18,6 +24,33 @@ const PEERS: &str = "peers.json";
 /// The file that holds [`Saved::spaces`]. Older versions would omit that field when they rewrite
 /// [`PEERS`].
 const SPACES: &str = "spaces.json";
+
+/// What the node shares, and with whom.
+#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
+struct Policy {
+    /// The number of changes so far.
+    revision: u64,
+    admission: Admission,
+    spaces: SavedSpaces,
+}
+
+/// The content of [`PEERS`] or [`SPACES`].
+#[derive(Serialize, Deserialize)]
+struct WithPolicy<T> {
+    #[serde(flatten)]
+    content: T,
+    policy: Option<Policy>,
+}
+
+/// A missing file has the oldest policy.
+impl<T: Default> Default for WithPolicy<T> {
+    fn default() -> Self {
+        Self {
+            content: T::default(),
+            policy: Some(Policy::default()),
+        }
+    }
+}
 
 /// Reads and writes the network files. An in-memory store has no directory, and keeps them in this
 /// value and its clones.
@@ -73,16 +106,60 @@ impl Files {
     }
 
     fn read_peers(&self) -> Result<Saved> {
-        self.peers.read_json(
-            "delete it and join again; the node forgets its peers, its zone and its admission \
-             policy, and so accepts every node that has the cluster key",
-        )
+        let WithPolicy {
+            mut content,
+            policy,
+        } = self.peers_file()?;
+        if let (Some(own), Some(other)) = (policy, policy_in(self.spaces_file()))
+            && other.revision > own.revision
+        {
+            content.admission = other.admission;
+        }
+        Ok(content)
     }
 
     pub fn read_spaces(&self) -> Result<SavedSpaces> {
-        self.spaces.read_json(
-            "delete it, and add or pause spaces again; until then, all spaces are replicated",
+        let WithPolicy {
+            mut content,
+            policy,
+        } = self.spaces_file()?;
+        match (policy, policy_in(self.peers_file())) {
+            (Some(own), Some(other)) if other.revision > own.revision => content = other.spaces,
+            // An earlier version cannot resume a space without writing both files.
+            (None, Some(other)) => content.paused.extend(other.spaces.paused),
+            _ => {}
+        }
+        Ok(content)
+    }
+
+    fn peers_file(&self) -> Result<WithPolicy<Saved>> {
+        self.peers.read_json(
+            "delete it and join again; the node forgets its peers and its zone, and accepts every \
+             node that has the cluster key unless spaces.json has a copy of its admission policy",
         )
+    }
+
+    fn spaces_file(&self) -> Result<WithPolicy<SavedSpaces>> {
+        self.spaces.read_json(
+            "delete it; unless peers.json has a copy, all spaces are then replicated until you \
+             add or pause spaces again",
+        )
+    }
+
+    /// Returns the policy with these values, under a new revision if they have changed.
+    fn policy(&self, admission: Admission, spaces: SavedSpaces) -> Policy {
+        let copies = [policy_in(self.peers_file()), policy_in(self.spaces_file())];
+        let newest = copies
+            .into_iter()
+            .flatten()
+            .max_by_key(|copy| copy.revision);
+        let newest = newest.unwrap_or_default();
+        let has_changed = newest.admission != admission || newest.spaces != spaces;
+        Policy {
+            revision: newest.revision.saturating_add(has_changed.into()),
+            admission,
+            spaces,
+        }
     }
 
     /// Returns each file that would keep the network from starting, and why. Creates none of them.
@@ -101,18 +178,54 @@ impl Files {
     pub fn save(&self, saved: &Saved) -> Result<()> {
         self.keyring.flush()?;
         self.identity.flush()?;
-        self.peers.write_json(saved)?;
+        let spaces = self.read_spaces().unwrap_or_else(|_| saved.spaces.clone());
+        write(&self.peers, saved, &self.policy(saved.admission, spaces))?;
 
-        // Written last, so that the file is unchanged if this method fails.
+        // Written last, so that the spaces are unchanged if this method fails.
         self.save_spaces(&saved.spaces)
     }
 
     pub fn save_spaces(&self, spaces: &SavedSpaces) -> Result<()> {
         if self.read_spaces().ok().as_ref() != Some(spaces) {
-            self.spaces.write_json(spaces)?;
+            let admission = match self.read_peers() {
+                Ok(saved) => saved.admission,
+                Err(_) => policy_in(self.spaces_file()).unwrap_or_default().admission,
+            };
+            write(
+                &self.spaces,
+                spaces,
+                &self.policy(admission, spaces.clone()),
+            )?;
         }
+        self.copy_policy();
         Ok(())
     }
+
+    /// Gives both files the current policy. A failure is only logged, because one file has it.
+    pub fn copy_policy(&self) {
+        let copied = self.saved().and_then(|saved| {
+            let policy = self.policy(saved.admission, saved.spaces.clone());
+            if policy_in(self.peers_file()).unwrap_or_default() != policy {
+                write(&self.peers, &saved, &policy)?;
+            }
+            if policy_in(self.spaces_file()).unwrap_or_default() != policy {
+                write(&self.spaces, &saved.spaces, &policy)?;
+            }
+            Ok(())
+        });
+        if let Err(error) = copied {
+            tracing::warn!(%error, "cannot save a second copy of the admission policy and spaces");
+        }
+    }
+}
+
+fn policy_in<T>(file: Result<WithPolicy<T>>) -> Option<Policy> {
+    file.ok()?.policy
+}
+
+fn write(file: &PrivateFile, content: &impl Serialize, policy: &Policy) -> io::Result<()> {
+    let policy = Some(policy.clone());
+    file.write_json(&WithPolicy { content, policy })
 }
 
 fn encode_identity(identity: &Keypair) -> io::Result<Vec<u8>> {

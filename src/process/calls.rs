@@ -327,6 +327,8 @@ calls! {
         => writer.inspect(&space, |replica| Ok((replica.state_digest()?, replica.len())))?;
     pattern_count = PatternCount(space: SpaceName) -> usize, Read, SHORT, encode, ids(space)
         => writer.pattern_count(&space)?;
+    known_damage = KnownDamage -> Vec<String>, Read, SHORT, encode, Nothing
+        => writer.known_damage()?;
 
     // Older forms of `SearchWhere` and `SimilarWhere`. Only `remote/older.rs` creates them.
     search = Search(space: SpaceName, words: String, count: usize)

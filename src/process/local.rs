@@ -86,6 +86,7 @@ impl Local {
             store_dir.raise_format(format)
         });
         let files = open(&log)
+            .and_then(LogDirectory::expect_files)
             .map_err(context)?
             .with_format(store_dir.format(), raise_format);
         let files: Arc<dyn Files> = Arc::new(files);
@@ -322,7 +323,9 @@ impl Local {
         self.writer.commits()?;
         let mut unknown_roots = BTreeSet::new();
         let mut spaces = Vec::new();
-        for name in self.spaces() {
+        let mut names = BTreeSet::from_iter(self.spaces());
+        names.extend(self.writer.spaces_with_losses());
+        for name in names {
             let space = name.clone();
             let status = self.writer.inspect(&name, move |replica| {
                 let counters = replica.versions().iter().map(|dot| dot.counter);

@@ -23,7 +23,7 @@ pub struct Status {
     pub write_failure: Option<String>,
     /// The size of the log, in bytes. It contains all patterns.
     pub log_bytes: u64,
-    /// The status of each space.
+    /// The status of each space. Hidden internal spaces are listed only while they have losses.
     pub spaces: Vec<SpaceStatus>,
 }
 

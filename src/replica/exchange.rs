@@ -121,7 +121,7 @@ pub enum Kind {
     /// All patterns.
     Snapshot,
     /// A request for a snapshot, written by a node that cannot use some file. It has no body, and
-    /// names the node that should answer first.
+    /// names the node that should answer first. Any node may answer if the name is empty.
     Request(String),
 }
 
@@ -221,6 +221,10 @@ pub trait ExchangeIo {
     /// be old, and their writers would keep writing them again.
     fn may_replace_others(&self) -> bool {
         true
+    }
+    /// Whether the replica has lost patterns, which only a snapshot can restore.
+    fn has_losses(&self) -> bool {
+        false
     }
     /// Whether the folder has no room for superseded files, given the files of all its spaces.
     fn is_crowded(&self) -> bool {
@@ -388,6 +392,12 @@ fn read<S: ExchangeIo>(
     let (mut own, _) = compare(io, &LocalState::new(Vec::new()))?;
     let before = own.rows.clone();
 
+    let mut request = None;
+    if io.has_losses() {
+        request = restore(io, files, &own)?.map(|until| (String::new(), until));
+        (own, _) = compare(io, &own)?;
+    }
+
     let mut tried = BTreeSet::new();
     let mut failed = BTreeSet::new();
     let mut applied = BTreeSet::new();
@@ -419,9 +429,38 @@ fn read<S: ExchangeIo>(
         waiting,
         ..ExchangeStats::default()
     };
-    let failed: Vec<_> = failed.into_iter().map(|at| files[at].clone()).collect();
-    request_snapshot(io, &failed, files)?;
+    // A file is unusable if it is invalid, or if it references an embedding or text that is neither
+    // in the file nor in the local log.
+    for file in failed.into_iter().map(|at| &files[at]) {
+        let writer = file.node.clone().unwrap_or_default();
+        let (_, until) = request.get_or_insert((writer, Rows::default()));
+        until.merge(&file.header.until);
+    }
+    request_snapshot(io, request, files)?;
     Ok((own, stats))
+}
+
+/// Restores lost patterns from a snapshot. If none is recent enough, returns the rows that one must
+/// have: an older snapshot would bring back what has been removed since.
+fn restore<S: ExchangeIo>(
+    io: &mut S,
+    files: &[Arc<Shared<S::File>>],
+    own: &LocalState,
+) -> Result<Option<Rows>, S::Error> {
+    let mut needed = Rows::default();
+    for file in files.iter().filter(|file| !file.is_request()) {
+        needed.merge(&own.translate(&file.header.until));
+    }
+    let in_both = |row: &VersionRow| Some(*own.rows.0.get(&row.actor)?.min(row));
+    let needed: Rows = needed.0.values().filter_map(in_both).collect();
+
+    let recent = files
+        .iter()
+        .filter(|file| file.is_snapshot() && own.translate(&file.header.until).includes(&needed));
+    match recent.max_by_key(|file| file.header.number) {
+        Some(snapshot) => io.apply_file(snapshot).map(|_| None),
+        None => Ok(Some(needed)),
+    }
 }
 
 /// The index of the next file to read. Prefers the oldest causally ready delta, then the snapshot
@@ -443,31 +482,24 @@ fn next_to_read<F>(
     next.or(changes.first()).map(|(at, _)| *at)
 }
 
-/// Requests a snapshot if any file is unusable, and otherwise withdraws this node's requests. A
-/// file is unusable if it is invalid, or if it references an embedding or text that is neither in
-/// the file nor in the local log.
+/// Asks the node in `request` for a snapshot with the rows in it. Without a request, withdraws the
+/// earlier ones of this node.
 fn request_snapshot<S: ExchangeIo>(
     io: &mut S,
-    failed: &[Arc<Shared<S::File>>],
+    request: Option<(String, Rows)>,
     files: &mut Vec<Arc<Shared<S::File>>>,
 ) -> Result<(), S::Error> {
     let node = io.node().to_owned();
     let is_own = |file: &Arc<Shared<_>>| file.is_request() && file.node.as_ref() == Some(&node);
-    let Some(first) = failed.first() else {
+    let Some((first, until)) = request else {
         for file in files.extract_if(.., |file| is_own(file)) {
             io.delete(&file);
         }
         return Ok(());
     };
     if !files.iter().any(is_own) {
-        let mut until = Rows::default();
-        for file in failed {
-            until.merge(&file.header.until);
-        }
-
-        let kind = Kind::Request(first.node.clone().unwrap_or_default());
         let header = Header {
-            kind,
+            kind: Kind::Request(first),
             number: next_number(files.iter()),
             since: Rows::default(),
             until,
@@ -671,7 +703,8 @@ impl<S: ExchangeIo> Folder<'_, S> {
             let Kind::Request(first) = &file.header.kind else {
                 return false;
             };
-            let is_first = first == self.io.node() || file.age > REQUEST_TIMEOUT;
+            let is_first =
+                first.is_empty() || first == self.io.node() || file.age > REQUEST_TIMEOUT;
             !self.is_own(file) && is_first && self.own.rows.includes(until)
         };
         if requests.into_iter().any(must_answer) {

@@ -144,7 +144,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         let versions = Arc::new(versions);
         for (key, lost) in self.lost.clone() {
             // The peer has the same digest, so none of its events changes the lost entries.
-            if !catch_up.patterns.contains_key(&key) {
+            if !catch_up.patterns.contains_key(&key) && key != DAMAGED_LOG {
                 self.set_lost(
                     key,
                     Some(Lost {
@@ -243,7 +243,9 @@ impl<S: Storage + ?Sized> Replica<S> {
             }
             Theirs::Fetched(position) => {
                 let Some(state) = self.state_at(position)? else {
-                    self.mark_log_damaged(rows);
+                    let mut versions = self.versions.clone();
+                    versions.merge(catch_up.versions.clone());
+                    self.mark_log_damaged(versions, rows);
                     return Ok(());
                 };
                 Some(state)

@@ -9,6 +9,8 @@
 
 use std::sync::Arc;
 
+use crdts::CvRDT;
+
 use super::error::Result;
 use super::rules::Rule;
 use super::state::{Batch, DAMAGED_LOG, Replica};
@@ -42,8 +44,12 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// Sets the `DAMAGED_LOG` marker, so that data missing locally is not mistaken for a removal.
-    pub(super) fn mark_log_damaged(&mut self, rows: &mut Batch) {
-        let lost = self.lost_with_random_digest(None, self.versions.clone());
+    /// `versions` has the events whose effects may be missing.
+    pub(super) fn mark_log_damaged(&mut self, mut versions: Versions, rows: &mut Batch) {
+        if let Some(earlier) = self.lost.get(&DAMAGED_LOG) {
+            versions.merge(Versions::clone(&earlier.versions));
+        }
+        let lost = self.lost_with_random_digest(None, versions);
         self.set_lost(DAMAGED_LOG, Some(lost), rows);
     }
 

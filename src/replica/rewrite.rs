@@ -228,7 +228,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         let stored = self.stored(&key)?;
         let is_stored = stored.is_some();
         let state = stored.map(|stored| self.read_contents(stored)).transpose();
-        let is_complete = |state: &State| state.contents.len() == state.entries.contents().len();
+        let is_complete = |state: &State| state.check_all_contents().is_ok();
         let state = unless_damaged(state)?.flatten().filter(is_complete);
         if state.is_none() && (is_stored || !self.lost.contains_key(&key)) {
             self.lose(key)?;

@@ -2,6 +2,7 @@
 //! other files of this directory add the operations on it.
 
 mod excerpt;
+mod replay;
 
 use std::cell::{Cell, Ref};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +14,6 @@ use itertools::Itertools;
 use super::digests::Digests;
 use super::error::{Error, Result, unless_damaged};
 use super::pull::message::VersionRow;
-use super::rules::Rule;
 use super::storage::{
     EventHashes, Excerpt, Fetched, IndexChange, Lost, Merge, Position, Record, Storage, Stored,
 };
@@ -407,42 +407,6 @@ impl<S: Storage + ?Sized> Replica<S> {
         let result = self.storage.apply(rows);
         self.has_failed |= result.is_err();
         Ok(result?)
-    }
-
-    /// Replays the log from `position` into the index, for crash recovery.
-    fn replay(&mut self, position: Position) -> Result<()> {
-        let mut position = position.max(self.storage.log_start());
-        let mut is_damaged = false;
-        let mut rows = Vec::new();
-
-        while position < self.storage.log_end() {
-            if Rule::MergeFirst.holds() {
-                self.merge_all()?;
-            }
-            let (record, next) = self.read_record(position)?;
-            if self.is_fast_path && record.as_deref().is_none_or(Record::needs_tree) {
-                return Err(io::Error::other(
-                    "replaying the log requires the Merkle tree, which the fast open path skips",
-                )
-                .into());
-            }
-            if let Some(record) = record {
-                self.apply_record(&record, position..next)?;
-            } else {
-                is_damaged = true;
-                self.mark_log_damaged(&mut rows);
-            }
-            position = next;
-        }
-
-        if is_damaged {
-            self.merge_all()?;
-            // Later events may have advanced the version vector past the lost ones, so mark the
-            // loss again. This may report a loss that a later record had already resolved, which is
-            // harmless because the marker deletes no data.
-            self.mark_log_damaged(&mut rows);
-        }
-        self.change_index(rows)
     }
 
     /// Updates a pattern's digest in the Merkle tree and adds its index change to `rows`.

@@ -129,6 +129,13 @@ pub struct State {
     pub contents: Vec<Content>,
 }
 
+impl State {
+    /// See [`check_all_contents`].
+    pub fn check_all_contents(&self) -> io::Result<()> {
+        check_all_contents(&self.pattern, &self.entries, self.contents.len())
+    }
+}
+
 /// The hashes of the events of one actor that follow the event `after`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EventHashes {
@@ -292,6 +299,19 @@ pub fn check_content(
     }
     let message = format!(
         "the stored text or embedding of pattern \"{pattern}\" does not match its digest: repair the store"
+    );
+    Err(io::Error::new(io::ErrorKind::InvalidData, message))
+}
+
+/// Fails unless `found` is the number of embeddings, texts and metadata that `entries` refer to.
+/// Without all of them, a pattern can be neither dumped nor copied.
+pub fn check_all_contents(pattern: &PatternId, entries: &Entries, found: usize) -> io::Result<()> {
+    if found >= entries.contents().len() {
+        return Ok(());
+    }
+    let message = format!(
+        "the text, embedding or metadata of pattern \"{pattern}\" is missing: write it again, or \
+         repair the store"
     );
     Err(io::Error::new(io::ErrorKind::InvalidData, message))
 }
@@ -512,6 +532,11 @@ pub trait Storage {
             io::ErrorKind::InvalidData,
             format!("log record {at} is damaged"),
         ))
+    }
+    /// A version vector that covers all events up to the damaged record at `at`, if the log has
+    /// recorded one after it.
+    fn versions_after(&self, _at: Position) -> io::Result<Option<Versions>> {
+        Ok(None)
     }
     /// A lower bound for the position of the first event that is not included in `versions`.
     fn first_missing(&self, versions: &Versions) -> Position;

@@ -9,7 +9,7 @@ use super::storage::{Excerpt, State, Storage};
 use crate::model::codec::{self, content_digest, event_hash};
 use crate::model::{
     Actor, Author, Change, Content, ContentDigests, Digest, Dot, EPISODES_MAX, Event, Invalid,
-    Parts, PatternId, Planned, Removed,
+    Observation, Parts, PatternId, Planned, Removed,
 };
 
 /// Target maximum size of an event in bytes; larger changes are split into several events. Leaves
@@ -73,6 +73,12 @@ impl<S: Storage + ?Sized> Replica<S> {
             Some(named) => self.stored_excerpt(&key, named)?,
             None => self.stored(&key)?.map(Excerpt::from),
         };
+        if let Some(excerpt) = &excerpt
+            && let Some(mut events) = self.resupply(excerpt, change)?
+        {
+            events.extend(self.write_as(change, digests, now, is_engine)?);
+            return Ok(events);
+        }
         let excerpt = excerpt.map(|excerpt| (excerpt.entries, excerpt.omitted));
         let (entries, omitted) = excerpt.unwrap_or_default();
 
@@ -100,6 +106,34 @@ impl<S: Storage + ?Sized> Replica<S> {
             self.attach_contents(pattern, &mut planned)?;
         }
         self.write_plan(pattern, planned, is_engine)
+    }
+
+    /// Stores a text, embedding or metadata of `change` that the pattern refers to, but that the log
+    /// does not have. The change itself would leave it out as known. Returns `None` if there is none.
+    fn resupply(&mut self, excerpt: &Excerpt, change: &Change) -> Result<Option<Vec<Event>>> {
+        let Change::Observe(Observation {
+            pattern,
+            description: Some(new),
+            ..
+        }) = change
+        else {
+            return Ok(None);
+        };
+        let mut missing = excerpt.entries.contents();
+        missing.retain(|digest| !excerpt.contents.contains_key(digest));
+        if missing.is_empty() {
+            return Ok(None);
+        }
+
+        for (dot, entry) in self.entries(pattern)?.iter() {
+            if let Some(mut planned) = Planned::resupply(pattern, (dot, entry), new, &missing) {
+                self.attach_contents(pattern, &mut planned)?;
+                return self
+                    .write_plan(pattern, planned, dot.actor.is_engine())
+                    .map(Some);
+            }
+        }
+        Ok(None)
     }
 
     /// Adds the embeddings and texts that a write has left out because the pattern already has

@@ -9,14 +9,13 @@
 
 use std::io;
 
-use super::blocks::Row;
 use super::drops::Drops;
 use super::index::rows;
 use super::index::rows::{ACTIVE_CHECKSUM, Events, Kind, POSITION, SEALED_CHECKSUMS, events_key};
-use super::index::{Batch, Index, scan_kind};
+use super::index::{Batch, Index};
 use super::log::files::Files;
 use super::log::fingerprint::{Fingerprint, RangeChecksum, sealed_checksums};
-use super::log::{END, Log, read_around_damage};
+use super::log::{Log, read_around_damage};
 use super::reader::record;
 use crate::model::Dot;
 use crate::model::codec::{encode, read};
@@ -70,7 +69,6 @@ impl Binding {
             Self::Unknown => {
                 is_damaged(log, log.start(), position)?
                     || (position > log.end() && is_damaged(log, log.end(), position)?)
-                    || refers_to_missing_file(index, log.start()).unwrap_or(false)
             }
         };
         // A log can be both damaged and replaced. Repairing it from the wrong index would drop its
@@ -94,7 +92,7 @@ impl Binding {
 }
 
 /// Whether the index has seen every readable event that the log has before `position`.
-fn has_all_events(index: &dyn Index, position: Position, log: &Log) -> io::Result<bool> {
+pub fn has_all_events(index: &dyn Index, position: Position, log: &Log) -> io::Result<bool> {
     let drops = Drops::from_index(index)?;
     for entry in log.records(log.start()) {
         let (at, raw) = entry?;
@@ -143,7 +141,7 @@ fn is_damaged(log: &Log, start: Position, end: Position) -> io::Result<bool> {
             // A killed process leaves preallocated zeros after its last record.
             return Ok(!is_zeroed(log, position)?);
         };
-        ends_with_marker = record.space == END && record.is_start;
+        ends_with_marker = record.is_marker();
         position = record.next;
     }
 
@@ -160,18 +158,6 @@ fn is_zeroed(log: &Log, position: Position) -> io::Result<bool> {
     }
     let (bytes, has_bad_sector) = read_around_damage(log.files(), position, log.end() - position)?;
     Ok(!has_bad_sector && bytes.iter().all(|byte| *byte == 0))
-}
-
-/// Whether the index points to a text or embedding at a position before the start of the log.
-/// Compaction moves them before it deletes a file, so this means that a log file was lost.
-fn refers_to_missing_file(index: &dyn Index, log_start: Position) -> io::Result<bool> {
-    let mut is_missing = false;
-    scan_kind(index, Kind::Pattern, &mut |_, row| {
-        let places = Row::decode(row)?.into_excerpt().contents;
-        is_missing = places.values().any(|place| place.record < log_start);
-        Ok(!is_missing)
-    })?;
-    Ok(is_missing)
 }
 
 /// Updates the fingerprint in an index as the log grows.

@@ -5,6 +5,7 @@
 //! durable log. `disk/rotation.rs` starts and deletes log files, and `drops.rs` describes how a
 //! space leaves the log.
 
+mod damage;
 mod rotation;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +15,7 @@ use std::sync::Arc;
 
 use crdts::CmRDT;
 
-use super::binding::{Binder, Binding};
+use super::binding::{Binder, Binding, has_all_events};
 use super::blocks::{PatternRows, repair_torn_patterns};
 use super::deltas;
 use super::drops::{self, DroppedSpace, Drops};
@@ -27,7 +28,10 @@ use super::log::files::Files;
 use super::log::{END, Log};
 use super::newest::NewestHashes;
 use super::reader::Reader;
+use super::rebuild::Rebuild;
 use super::sharing::copy_error;
+use super::starts::{StartRecord, StartRecords};
+use super::unmarked::lacks_first_file;
 use crate::model::codec::{encode, read};
 use crate::model::{Dot, Key, SpaceName, Versions};
 use crate::replica::Position;
@@ -50,9 +54,13 @@ pub struct Disk {
     free_numbers: BTreeSet<u16>,
     /// The position of the last record that was found to be damaged.
     last_damage: Option<Position>,
+    /// The start records of the files that follow damage, which each space needs during a replay.
+    starts_after_damage: BTreeMap<Position, StartRecords>,
     /// The replay cost of the records that were missing from the index on open: see
     /// [`replay_cost`].
     pub unindexed: usize,
+    /// Set if opening has cleared the index, until the replay ends.
+    pub rebuild: Option<Rebuild>,
     /// A checkpoint to build the Merkle trees from: see [`Disk::replace_checkpoint`].
     pub(super) checkpoint: Option<Arc<dyn Index>>,
     /// Whether nothing was appended since the last end marker: see [`Disk::mark_end`].
@@ -76,10 +84,6 @@ pub struct Disk {
     /// The position at which the replay starts. Only set while the replicas are being opened.
     replayed_from: Option<Position>,
 }
-
-/// The body of a start record: the name and version vector of a space. Written when the space is
-/// created and at the start of each log file.
-type StartRecord = (SpaceName, Versions);
 
 /// The in-memory state of a space.
 pub(super) struct Space {
@@ -126,7 +130,7 @@ impl Space {
 }
 
 /// The cost of replaying a record of `length` bytes, relative to a short record.
-fn replay_cost(length: u64) -> usize {
+pub(super) fn replay_cost(length: u64) -> usize {
     1 + usize::try_from(length / 4096).unwrap_or(usize::MAX)
 }
 
@@ -173,7 +177,9 @@ impl Disk {
             drops: Drops::default(),
             free_numbers: BTreeSet::new(),
             last_damage: None,
+            starts_after_damage: BTreeMap::new(),
             unindexed: 0,
+            rebuild: None,
             checkpoint: None,
             is_end_marked: true,
             start_records_size: 0,
@@ -190,11 +196,23 @@ impl Disk {
         // A damaged row, whether found now or later, invalidates the whole index.
         let index = &disk.reader.index;
         let mut position = position(&**index).unwrap_or(None);
+        let cause = match position {
+            Some(_) => "the index is damaged, outdated or built from another log",
+            None => "the index is missing or unreadable, or a recovery was interrupted",
+        };
         if position.is_some()
             && let Err(error) = deltas::migrate(&**index)
         {
             tracing::warn!(%error, "cannot migrate the index; it will be rebuilt");
             position = None;
+        }
+        if let Some(indexed) = position
+            && !disk.log.is_start_recorded()
+            && lacks_first_file(&disk.reader, indexed, &disk.log).unwrap_or(false)
+            && has_all_events(&**index, indexed, &disk.log).unwrap_or(false)
+        {
+            // How much is missing is unknown.
+            disk.log.begin_by(disk.log.start() - 1);
         }
         if let Some(indexed) = position
             && binding.requires_rebuild(&**index, indexed, &disk.log)?
@@ -214,6 +232,7 @@ impl Disk {
         disk.reader.index.clear()?;
         disk.binder = Binder::default();
         disk.load(None)?;
+        disk.rebuild = (disk.unindexed > 0).then(|| Rebuild::new(cause, disk.unindexed));
         Ok(disk)
     }
 
@@ -499,34 +518,6 @@ impl Disk {
         retired.map(|(number, retired)| (*number, &retired.name, retired.position))
     }
 
-    /// Checks about `length` bytes of the log from `from`. Returns the number of damaged records,
-    /// and the position at which to continue.
-    pub fn find_damage(&mut self, from: Position, length: u64) -> io::Result<(usize, Position)> {
-        let from = from.max(self.log.start());
-        let mut count = 0;
-        for scanned in self.log.records(from) {
-            let (at, raw) = scanned?;
-            if at - from >= length {
-                return Ok((count, at));
-            }
-            if raw.is_none() {
-                count += 1;
-                self.last_damage = self.last_damage.max(Some(at));
-            }
-        }
-        Ok((count, self.log.end()))
-    }
-
-    /// Remembers that the record at this position is damaged.
-    pub(super) fn note_damage(&mut self, at: Position) {
-        self.last_damage = self.last_damage.max(Some(at));
-    }
-
-    /// Whether the log still has a record that this process has found to be damaged.
-    pub fn has_known_damage(&self) -> bool {
-        self.last_damage.is_some_and(|at| at >= self.log.start())
-    }
-
     /// Stages the row with the name of a space and its `complete_from` version vector.
     pub(super) fn save_space(&mut self, number: u16) {
         if let Some(space) = self.spaces.get(&number) {
@@ -540,13 +531,34 @@ impl Disk {
     /// indistinguishable from a torn write.
     pub fn mark_end(&mut self) -> io::Result<()> {
         if self.is_end_marked {
+            self.record_start();
             return Ok(());
         }
+        self.commit_marker()
+    }
 
+    fn commit_marker(&mut self) -> io::Result<()> {
+        // Unless the index covers the marker, its loss looks like that of unknown writes.
+        let is_indexed = self.is_index_complete().unwrap_or(false);
         self.append_start_records()?;
-        self.log.append(END, true, &[])?;
+        self.log.append_marker()?;
+        if is_indexed {
+            self.stage_position(self.log.end());
+        }
         self.is_end_marked = true;
         self.commit()
+    }
+
+    /// Records where a log of an earlier version must begin, if the disk can be written. Otherwise
+    /// the next process checks the log again. Nothing may be staged.
+    fn record_start(&mut self) {
+        let is_due = !self.log.is_start_recorded()
+            && self.write_failure.is_none()
+            && self.log.files().free().unwrap_or(0) > 0;
+        if is_due && let Err(error) = self.commit_marker() {
+            tracing::debug!(%error, "cannot record the start of the log");
+            self.write_failure = None;
+        }
     }
 
     /// Whether nothing was appended since the log was opened, or since [`Disk::mark_end`].
@@ -686,12 +698,24 @@ impl Disk {
         Ok(())
     }
 
-    /// Ends a replay, and records that the index covers the whole log.
+    /// Ends a replay, and records durably that the index covers the whole log.
     pub fn end_replay(&mut self) -> io::Result<()> {
         self.replayed_from = None;
+        self.starts_after_damage.clear();
         self.commit()?;
         self.check_index()?;
-        self.set_position(Some(self.log.durable_end()))
+
+        let had_position = position(&*self.reader.index)?.is_some();
+        self.set_position(Some(self.log.durable_end()))?;
+        self.record_start();
+        // Otherwise the position could stay in a buffer, and a kill would cause a rebuild.
+        if !had_position && !self.is_fast_path() && !self.spaces.is_empty() {
+            self.reader.index.sync()?;
+        }
+        if let Some(rebuild) = self.rebuild.take() {
+            rebuild.finish();
+        }
+        Ok(())
     }
 
     /// Raises the format of the store if a replayed record needs a higher one. This happens when
@@ -723,7 +747,7 @@ impl Disk {
     /// Marks the index for a rebuild.
     pub fn invalidate_index(&mut self) {
         self.index_failure
-            .get_or_insert_with(|| damaged("open the store again to rebuild it"));
+            .get_or_insert_with(|| damaged("marked for a rebuild"));
     }
 
     /// Fails with the cause if the index has failed. Open the store again to rebuild it.

@@ -3,7 +3,7 @@
 //!
 //! Records are buffered and written in atomic groups, called writes, with one `fdatasync`. On open,
 //! a write that was torn by a crash is truncated. Damage anywhere else is skipped and left for
-//! repair.
+//! repair, and so are missing files: see `log/extent.rs`.
 //!
 //! Each file is named after the position of its first byte. A record has a 12-byte header:
 //!
@@ -18,6 +18,7 @@
 //! are seeded with the record's position, so that stale bytes at another position are not mistaken
 //! for a record.
 
+mod extent;
 pub(super) mod files;
 pub(super) mod fingerprint;
 pub(super) mod read_only;
@@ -33,7 +34,7 @@ use self::files::Files;
 use crate::platform::is_bad_sector;
 use crate::replica::Position;
 
-/// The reserved space number of an end marker, and of a drop record: see `drops.rs`.
+/// The reserved space number of a marker, and of a drop record: see `drops.rs`.
 pub const END: u16 = u16::MAX;
 const HEADER: usize = 12;
 /// A write buffer of up to this many bytes is reused, which saves a page fault per 4 KiB written.
@@ -56,8 +57,13 @@ const LENGTH_MASK: u32 = START - 1;
 /// The records of all spaces of a store.
 pub struct Log {
     files: Arc<dyn Files>,
-    /// Where each file starts.
+    /// Where each file starts, including a first file that is missing.
     starts: BTreeSet<Position>,
+    /// The position that the next marker records.
+    needed_from: Position,
+    is_start_recorded: bool,
+    /// A position that the log had reached before it was opened.
+    known_end: Position,
     /// The end of the durable records.
     synced: Position,
     /// The records appended since the last sync.
@@ -120,14 +126,18 @@ impl Log {
     /// call [`Log::truncate_torn_tail`] before anything else.
     pub fn open(files: Arc<dyn Files>) -> io::Result<Self> {
         let lengths = files.list()?;
+        let last_known = files.last_known_file();
         let end = lengths
             .last_key_value()
-            .map_or(0, |(start, length)| start + length);
+            .map_or(last_known.start, |(start, length)| start + length);
         let starts = lengths.into_keys().collect();
 
         let mut log = Self {
             files,
             starts,
+            needed_from: 0,
+            is_start_recorded: false,
+            known_end: last_known.end,
             synced: end,
             buffer: Vec::new(),
             last: None,
@@ -139,6 +149,7 @@ impl Log {
             log.start_file()?;
         }
 
+        log.restore_extent()?;
         Ok(log)
     }
 
@@ -146,12 +157,10 @@ impl Log {
     /// complete. If some of them are missing, the log resumes at `from`, so their positions are not
     /// reused.
     pub fn truncate_torn_tail(&mut self, from: Position) -> io::Result<()> {
-        if from > self.synced {
-            self.synced = from;
-            return self.start_file();
-        }
+        self.skip_to(from)?;
 
-        let mut position = from.max(self.start());
+        // A file is durable before the next one is created.
+        let mut position = from.max(self.file_start(self.synced));
         let mut complete_end = position;
         while position < self.synced
             && let Some(raw) = self.read_intact(position)?
@@ -176,10 +185,9 @@ impl Log {
 
         // An unreadable sector may become readable again, so never truncate it.
         if complete_end < self.synced && !has_bad_sector {
-            self.cut(complete_end)
-        } else {
-            Ok(())
+            self.cut(complete_end)?;
         }
+        self.skip_to(self.known_end)
     }
 
     pub(super) fn files(&self) -> &dyn Files {
@@ -314,7 +322,12 @@ impl Log {
 
     pub fn read(&self, at: Position) -> io::Result<RawRecord> {
         if at < self.synced {
-            let raw = read(&*self.files, at, self.read_size.load(Ordering::Relaxed))?;
+            let raw = match read(&*self.files, at, self.read_size.load(Ordering::Relaxed)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound && at >= self.start() => {
+                    return Err(damaged(at));
+                }
+                raw => raw?,
+            };
             let read_size = (2 * raw.bytes.len()).clamp(SECTOR, FIRST_READ);
             self.read_size.store(read_size, Ordering::Relaxed);
             return Ok(raw);
@@ -395,6 +408,7 @@ impl Log {
 
     /// Deletes the files that only contain records before this position.
     pub fn truncate(&mut self, until: Position) -> io::Result<()> {
+        debug_assert!(self.file_start(until) <= self.needed_from);
         while self.oldest_file_end().is_some_and(|next| next <= until)
             && let Some(start) = self.starts.pop_first()
         {
@@ -427,8 +441,8 @@ impl Log {
     }
 }
 
-/// Reads a range of one file, substituting zeros for bad sectors. Also returns whether there were
-/// any.
+/// Reads a range of one file, substituting zeros for missing bytes and bad sectors. Also returns
+/// whether there were bad sectors.
 pub(super) fn read_around_damage(
     files: &dyn Files,
     from: Position,
@@ -441,6 +455,7 @@ pub(super) fn read_around_damage(
         match files.read(from + at as u64, &mut bytes[at..]) {
             Ok(0) => break,
             Ok(count) => at += count,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => break,
             Err(error) if is_bad_sector(&error) => {
                 has_bad_sector = true;
                 at += SECTOR;
@@ -613,6 +628,7 @@ mod tests {
         let mut log = open(directory.path());
         assert_eq!(log.end(), 9 * (12 + 3 * 1024 * 1024));
         assert_eq!(bodies(&log), (0..9).map(body).collect::<Vec<_>>());
+        log.release_files(u64::MAX);
         log.truncate(4 * 3 * 1024 * 1024).unwrap();
         assert_eq!(bodies(&log), (3..9).map(body).collect::<Vec<_>>());
         log.truncate(u64::MAX).unwrap();

@@ -21,7 +21,7 @@ use super::log::{self, RawRecord};
 use super::sharing::lock;
 use crate::model::codec::{read, split_value};
 use crate::model::{Content, Digest, Dot, Key, PatternId};
-use crate::replica::{Excerpt, Place, Places, Position, Record, check_content};
+use crate::replica::{self, Excerpt, Place, Places, Position, Record, check_content};
 
 /// Typical size of a record without its embeddings and texts, in bytes.
 const RECORD_OVERHEAD: usize = 512;
@@ -181,6 +181,18 @@ impl Reader {
         }
 
         Ok(contents)
+    }
+
+    /// Completes a pattern with its contents. Fails like [`Reader::contents`], or if any is missing.
+    pub fn state(&self, excerpt: Excerpt) -> io::Result<replica::State> {
+        let contents = self.contents(&excerpt.pattern, &excerpt.contents)?;
+        let state = replica::State {
+            pattern: excerpt.pattern,
+            entries: excerpt.entries,
+            contents: contents.into_values().collect(),
+        };
+        state.check_all_contents()?;
+        Ok(state)
     }
 
     /// Reads and verifies many embeddings or texts, which should be in log order. Each fails like

@@ -12,7 +12,7 @@ use crdts::{CmRDT, CvRDT};
 use serde::de::DeserializeOwned;
 
 use super::blocks::{PatternRows, Row};
-use super::disk::{Disk, Space};
+use super::disk::{Disk, Space, replay_cost};
 use super::index::rows::{self, Kind, actor_of, damaged, digest_of, events_key};
 use super::log::ReadAhead;
 use super::reader::{content, record};
@@ -233,7 +233,11 @@ impl Storage for SpaceStorage {
                 .skip_others(self.number, raw.next, disk.log.durable_end());
             return Ok((Arc::new(Record::Unrelated), next));
         };
-        lock(&self.disk).raise_format_for_replay(record.format());
+        let mut disk = lock(&self.disk);
+        disk.raise_format_for_replay(record.format());
+        if let Some(rebuild) = &mut disk.rebuild {
+            rebuild.advance(replay_cost(raw.next - at));
+        }
         Ok((Arc::new(record), raw.next))
     }
 
@@ -270,8 +274,11 @@ impl Storage for SpaceStorage {
         let disk = &mut *lock(&self.disk);
         self.space(disk, |space| space.is_damaged = true);
         disk.note_damage(at);
-        tracing::error!(position = at, "a log record is damaged; repair the store");
         disk.log.after_damage(at)
+    }
+
+    fn versions_after(&self, at: Position) -> io::Result<Option<Versions>> {
+        lock(&self.disk).versions_after(self.number, at)
     }
 
     fn first_missing(&self, versions: &Versions) -> Position {

@@ -48,6 +48,12 @@ impl Maintenance<'_> {
         })
     }
 
+    /// Describes the damage to the log and to internal spaces that shows without reading them.
+    #[doc(hidden)]
+    pub fn known_damage(&self) -> Result<Vec<String>> {
+        self.store.call(&Call::known_damage())
+    }
+
     /// Rewrites the store without its damaged records, and reports the data that remains lost until
     /// a peer restores it. Blocks writes while it compares the index with the log.
     pub fn repair(&self) -> Result<Damage> {
@@ -154,7 +160,7 @@ impl Maintenance<'_> {
     /// damage.
     ///
     /// If a peer or a backup may still have the patterns, sync with that peer or load the backup
-    /// first. Recovery may be impossible afterwards.
+    /// first. Afterwards they count as removed, **also on the peers that still have them.**
     pub fn accept_loss(&self, space: impl AsRef<str>) -> Result<()> {
         let space = SpaceName::new(space.as_ref())?;
         self.store.call(&Call::accept_loss(space))

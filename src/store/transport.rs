@@ -91,6 +91,13 @@ impl Space {
     /// Merges the contents of another replica in this process into the space.
     pub(crate) fn pull_from<S: Storage>(&self, peer: &mut Replica<S>) -> Result<()> {
         self.store.check_mode()?;
+
+        // A pull reveals a fork only if `peer` has at least as many events of the actor.
+        match self.compare(&peer.compare(&[])?) {
+            Err(error) if !error.is_unsupported() => return Err(error),
+            _ => {}
+        }
+
         let deadline = Instant::now() + LOAD_TIMEOUT;
         loop {
             match self.store.access().load(&self.name, peer)? {

@@ -1,4 +1,4 @@
-//! Reads, most of which bypass the writer thread, and integrity checks.
+//! Reads, most of which bypass the writer thread.
 //!
 //! A read looks a pattern up in the index and fetches its embeddings and texts from the log. It is
 //! retried if compaction moves that data concurrently, or after the writer thread has rebuilt a
@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 
 use super::error::{Error, ErrorKind, Result, closed};
 use super::handle::Writer;
-use super::restrictions::unless_dropped;
 use super::shared::View;
 use super::thread::job::{Job, OWN_COMMIT};
 use super::thread::{Completion, WriterThread};
@@ -28,36 +27,11 @@ const PAGE_BYTES: usize = 1024 * 1024;
 /// Estimated sizes in bytes of a pattern without its embeddings and texts, and of an id.
 const ROW_BYTES: usize = 1000;
 const ID_BYTES: usize = 100;
-/// The bytes of the log that one job checks for damage.
-const VERIFY_STEP_BYTES: u64 = 1024 * 1024;
 /// Attempts for a read that races with log truncation or a failure of the index. Both are rare.
 const READ_TRIES: usize = 5;
 
 /// A page of values in key order, and the key at which the next page starts.
 pub type Page<T> = (Vec<T>, Option<Key>);
-
-/// The damage found in a store.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Damage {
-    /// Damaged records in the log. [`repair`](crate::Maintenance::repair) removes them.
-    pub records: usize,
-    /// Patterns that cannot be read, by space and id. Some have no readable id.
-    pub lost: Vec<(SpaceName, Option<PatternId>)>,
-    /// The number of patterns for which the index differs from the log.
-    /// [`Maintenance::repair`](crate::Maintenance::repair) fixes them.
-    // Not serialized, so that earlier versions can still decode this struct. The caller fetches the
-    // count separately, with `Call::CheckIndex`.
-    #[serde(skip)]
-    pub index_mismatches: usize,
-}
-
-impl Damage {
-    /// Whether nothing is damaged or lost.
-    pub fn is_empty(&self) -> bool {
-        self.records == 0 && self.lost.is_empty() && self.index_mismatches == 0
-    }
-}
 
 /// The trailer of a dump: totals for the space, and the patterns that changed while the dump was
 /// written.
@@ -270,30 +244,15 @@ impl Writer {
     }
 
     pub fn states(&self, space: &SpaceName, from: Key) -> Result<Page<State>> {
-        let (states, next_key) = self.read_page(
-            space,
-            from,
-            Detail::Entries,
-            estimated_size,
-            |reader, excerpt| {
-                let contents = reader
-                    .contents(&excerpt.pattern, &excerpt.contents)?
-                    .into_values()
-                    .collect();
-                Ok(State {
-                    pattern: excerpt.pattern,
-                    entries: excerpt.entries,
-                    contents,
-                })
-            },
-        )?;
+        let (states, next_key) =
+            self.read_page(space, from, Detail::Entries, estimated_size, Reader::state)?;
 
         Ok((states.into_iter().collect::<io::Result<_>>()?, next_key))
     }
 
     /// Reads a page of patterns starting at `from`. A pattern with damaged contents yields an error
     /// in its slot.
-    fn read_page<T>(
+    pub(super) fn read_page<T>(
         &self,
         space: &SpaceName,
         from: Key,
@@ -378,124 +337,24 @@ impl Writer {
             let versions = replica.versions().clone();
             let root = replica.root()?;
             let patterns = (replica.len() - replica.lost().len()) as u64;
+            let changed = replica.changed_since(since)?;
+            for state in changed.iter().filter_map(|(_, state)| state.as_ref()) {
+                state.check_all_contents()?;
+            }
             Ok(Some(DumpEnd {
                 versions,
                 root,
                 patterns,
-                changed: replica.changed_since(since)?,
+                changed,
             }))
         })?;
 
         let message = "the store changed too much during the dump: try again";
         snapshot.ok_or_else(|| Error::new(ErrorKind::Busy, message))
     }
-
-    /// Reads the whole log, in short jobs. Returns how many records are damaged.
-    pub(super) fn damaged_records(&self) -> Result<usize> {
-        let end = self.inspect_store(|writer| Ok(lock(&writer.disk).log().end()))?;
-        let mut position = 0;
-        let mut total = 0;
-        while position < end {
-            let count;
-            (count, position) = self.inspect_store(move |writer| {
-                Ok(lock(&writer.disk).find_damage(position, VERIFY_STEP_BYTES)?)
-            })?;
-            total += count;
-        }
-        Ok(total)
-    }
-
-    /// Finds damaged records, and patterns that cannot be read.
-    pub fn verify(&self) -> Result<Damage> {
-        let mut damage = Damage {
-            records: self.damaged_records()?,
-            lost: self.lost()?,
-            ..Damage::default()
-        };
-
-        for name in self.spaces() {
-            let unreadable = unless_dropped(self.unreadable(&name))?.unwrap_or_default();
-            let lost = unreadable.into_iter().map(|id| (name.clone(), Some(id)));
-            damage.lost.extend(lost);
-        }
-
-        Ok(damage)
-    }
-
-    /// The patterns with an embedding or text that is damaged, or missing from the log.
-    fn unreadable(&self, space: &SpaceName) -> Result<Vec<PatternId>> {
-        let number = self.existing(space)?.number;
-        let check = |reader: &Reader, excerpt: Excerpt| {
-            let key = key(space.as_str(), &excerpt.pattern);
-            for (digest, place) in &excerpt.contents {
-                let is_damaged = match reader.content(&excerpt.pattern, digest, *place) {
-                    Err(error) if error.kind() == io::ErrorKind::InvalidData => true,
-                    Err(error) => return Err(error),
-                    Ok(Some(_)) => false,
-                    // Compaction moves contents, so a missing value is only damage if the index
-                    // still points at it.
-                    Ok(None) => {
-                        reader
-                            .pattern(number, &key, Detail::Head)?
-                            .is_some_and(|current| {
-                                current.contents.values().any(|other| other == place)
-                            })
-                    }
-                };
-                if is_damaged {
-                    return Ok(Some(excerpt.pattern));
-                }
-            }
-            Ok(None)
-        };
-
-        let mut unreadable = Vec::new();
-        let mut next_key = Some(Key::default());
-        while let Some(from) = next_key {
-            let page;
-            (page, next_key) =
-                self.read_page(space, from, Detail::Episodes, estimated_size, check)?;
-            for checked in page {
-                unreadable.extend(checked?);
-            }
-        }
-        Ok(unreadable)
-    }
-
-    fn lost(&self) -> Result<Vec<(SpaceName, Option<PatternId>)>> {
-        let mut lost_patterns = Vec::new();
-        for name in self.spaces() {
-            let lost = self.inspect(&name, |replica| Ok(replica.lost().clone()));
-            let lost = unless_dropped(lost)?.unwrap_or_default();
-            lost_patterns.extend(lost.into_values().map(|lost| (name.clone(), lost.pattern)));
-        }
-
-        Ok(lost_patterns)
-    }
-
-    /// Removes damaged records from the log, and marks patterns that depended on them as lost.
-    /// Rebuilds the index if it differs from an intact log.
-    pub fn repair(&self) -> Result<Damage> {
-        let index = self.check_index()?;
-        if index.mismatches > 0 && !index.log_is_incomplete {
-            self.rebuild_index()?;
-            // Caches may have been derived from the wrong rows.
-            if let Some(sled) = self.inspect_store(|writer| Ok(writer.sled.clone()))? {
-                sled.delete_unused(&[].into())?;
-            }
-        }
-
-        let mut damage = self.verify()?;
-        if index.log_is_incomplete || damage.records > 0 || damage.lost.len() > self.lost()?.len() {
-            self.rewrite()?;
-            damage.lost = self.lost()?;
-        }
-
-        Ok(damage)
-    }
 }
 
-fn estimated_size(excerpt: &Excerpt) -> usize {
+pub(super) fn estimated_size(excerpt: &Excerpt) -> usize {
     ROW_BYTES.max(excerpt.entries.memory_size())
         + excerpt
             .contents

@@ -17,8 +17,8 @@ use super::restrictions::SpaceVersions;
 use super::thread::WriterThread;
 use super::thread::job::{Job, OWN_COMMIT};
 use crate::model::{Key, SpaceName};
-use crate::replica::{Excerpt, VersionRow};
-use crate::storage::{Detail, Reader, lock};
+use crate::replica::VersionRow;
+use crate::storage::{Detail, lock};
 use crate::tombstone::space_of;
 
 /// One job of the scan reads up to this many patterns, and stops early after this many bytes.
@@ -144,7 +144,7 @@ impl WriterThread {
         let tombstones = self.replicas.get(&space_of(space));
         let replicas = || std::iter::once(replica).chain(tombstones);
         let is_damaged = replicas().any(|replica| !replica.lost().is_empty())
-            || lock(&self.disk).has_known_damage()
+            || lock(&self.disk).describe_damage()?.is_some()
             || lock(&self.shared.write_failure).is_some();
         if is_damaged {
             return Ok(Some(ReplicaCheck::Damaged));
@@ -197,21 +197,11 @@ impl WriterThread {
         // The commit after this job rebuilds a damaged index.
         listed.inspect_err(|_| lock(&self.disk).invalidate_index())?;
 
-        for excerpt in &patterns {
-            read_contents(&reader, excerpt)?;
+        for excerpt in patterns {
+            reader.state(excerpt)?;
         }
         Ok(next)
     }
-}
-
-/// Fails unless all embeddings and texts of a pattern are readable and match their digests.
-fn read_contents(reader: &Reader, excerpt: &Excerpt) -> io::Result<()> {
-    let contents = reader.contents(&excerpt.pattern, &excerpt.contents)?;
-    if contents.len() < excerpt.entries.contents().len() {
-        let message = format!("pattern \"{}\" is missing some contents", excerpt.pattern);
-        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
-    }
-    Ok(())
 }
 
 /// Validates the version vector of a peer.

@@ -281,6 +281,9 @@ impl WriterThread {
     fn open_with(&mut self, index: &Arc<dyn Index>) -> Result<()> {
         self.replicas.clear();
         let mut disk = Disk::open(self.files.clone(), index.clone())?;
+        if let (Some(rebuild), Err(cause)) = (&mut disk.rebuild, lock(&self.disk).check_index()) {
+            rebuild.cause = cause.to_string();
+        }
         disk.unmark_end();
         *lock(&self.disk) = disk;
         self.open_replicas()?;

@@ -15,6 +15,7 @@ use self::disk::{Disk, Keep};
 use super::kill::{count, write};
 use crate::shim;
 use crate::shim::Event;
+use crate::support::files::{log_files, use_small_log_files};
 use crate::support::{budget, child, size};
 
 mod disk;
@@ -126,15 +127,51 @@ fn a_power_cut_during_a_rewrite_loses_nothing() {
         .iter()
         .position(|event| matches!(event, Event::Ack(_)));
     cut_power(&events, filled.unwrap() + 1, |store| {
-        assert!(store.maintenance().verify().unwrap().is_empty());
         for tenant in TENANTS {
             assert_eq!(store.space(tenant).unwrap().len().unwrap(), TENANT_PATTERNS);
         }
     });
 }
 
+#[test]
+#[ignore = "slow"]
+fn no_power_cut_during_a_compaction_looks_like_a_missing_file() {
+    if let Some(folder) = child::input() {
+        use_small_log_files();
+        let mut acknowledged = File::create(format!("{folder}.acks")).unwrap();
+        let (store, space) = open(Path::new(&folder));
+        let notes = store.space("notes").unwrap();
+        for number in 0..12 {
+            write(&space, number, 4).unwrap();
+            let count = (number + 1).to_string();
+            acknowledged.write_all(count.as_bytes()).unwrap();
+            let text = format!("{number:.<4000}");
+            notes.observe(Observation::new("note").text(text)).unwrap();
+        }
+        let first = &log_files(&Path::new(&folder).join("store"))[0];
+        assert!(
+            !first.ends_with("00000000000000000000.log"),
+            "no pass has run"
+        );
+        return store.maintenance().compact().unwrap();
+    }
+
+    let scratch = shim::scratch();
+    let folder = scratch.path().join("disk");
+    let log = scratch.path().join("log");
+    fs::create_dir(&folder).unwrap();
+    let mut child = shim::child(&folder);
+    child.env("SHIM_LOG", &log);
+    assert!(shim::output(child).status.success());
+
+    let events = shim::read_log(&log);
+    let cuts = crate::support::sample(0..=events.len());
+    let mut random = Random::new(budget("CONSILIENCE_SEED", 1));
+    cut_power_at(&events, &cuts, &mut random, |_| {});
+}
+
 /// Cuts the power at random events from `first` on. Each store that results must have all
-/// acknowledged writes, and pass `check`.
+/// acknowledged writes and no damage, and pass `check`.
 fn cut_power(events: &[Event], first: usize, check: impl Fn(&Store)) {
     let mut random = Random::new(budget("CONSILIENCE_SEED", 1));
     let cuts = size("CONSILIENCE_KILLS", 8, 40).max(1);
@@ -142,11 +179,14 @@ fn cut_power(events: &[Event], first: usize, check: impl Fn(&Store)) {
         .map(|_| first + random.below(events.len() + 1 - first))
         .collect();
     cuts.sort_unstable();
+    cut_power_at(events, &cuts, &mut random, check);
+}
 
+fn cut_power_at(events: &[Event], cuts: &[usize], random: &mut Random, check: impl Fn(&Store)) {
     let mut disk = Disk::new(|_, _, _| true);
     let mut applied = 0;
     let mut acknowledged = 0;
-    for cut in &cuts {
+    for cut in cuts {
         for event in &events[applied..*cut] {
             disk.apply(event);
             if let Event::Ack(number) = event {
@@ -163,9 +203,11 @@ fn cut_power(events: &[Event], first: usize, check: impl Fn(&Store)) {
             Keep::SomeOfEach,
         ]);
         let image = shim::scratch();
-        disk.image(image.path(), keep, &mut random);
+        disk.image(image.path(), keep, random);
 
         let (store, space) = open(image.path());
+        let damage = store.maintenance().verify().unwrap();
+        assert!(damage.is_empty(), "event {cut}, {keep:?}: {damage:?}");
         check(&store);
         let recovered = count(&space);
         // Two unacknowledged writes may be durable: the one in flight, and the last one of a killed

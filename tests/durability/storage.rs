@@ -257,6 +257,7 @@ fn a_file_that_cannot_be_deleted_leaves_no_gap_in_the_log() {
     let aside = folder.path().join("aside");
     std::fs::rename(&first, &aside).unwrap();
     std::fs::create_dir(&first).unwrap();
+    log.release_files(u64::MAX);
     log.truncate(u64::MAX).unwrap_err();
     std::fs::remove_dir(&first).unwrap();
     std::fs::rename(&aside, &first).unwrap();

@@ -310,10 +310,15 @@ pub fn verify(cli: &Cli) -> Result<()> {
     let store = open(cli)?;
     let damage = with_progress("verifying the store", || store.maintenance().verify())?;
     let files = damaged_files(&store, cli)?;
-    report(&damage, &files, cli)?;
+    report(&store, &damage, &files, cli)?;
     let repair = command("repair", cli);
     if damage.records > 0 {
         say!("run `{repair}` to remove the damaged records");
+    } else if damage.lost.iter().any(|(_, id)| id.is_some()) {
+        say!(
+            "if a pattern only lacks its text or embedding, write that again. Otherwise run \
+             `{repair}`, and sync with a peer or load a backup"
+        );
     }
     if damage.index_mismatches > 0 {
         let count = damage.index_mismatches;
@@ -341,7 +346,7 @@ pub fn repair(accept_loss: bool, cli: &Cli) -> Result<()> {
 
     let damage = with_progress("repairing the store", || store.maintenance().repair())?;
     let files = damaged_files(&store, cli)?;
-    report(&damage, &files, cli)?;
+    report(&store, &damage, &files, cli)?;
     if !damage.lost.is_empty() {
         settle_loss(&store, &damage, accept_loss, cli)?;
     }
@@ -351,7 +356,8 @@ pub fn repair(accept_loss: bool, cli: &Cli) -> Result<()> {
 /// Marks the lost patterns as removed if the user accepts that, and fails otherwise.
 fn settle_loss(store: &Store, damage: &Damage, accept_loss: bool, cli: &Cli) -> Result<()> {
     let hint = format!(
-        "restore the lost patterns from a peer or a backup. If neither has them, run `{}`",
+        "restore the lost patterns from a peer or a backup. If neither has them, run `{}`, \
+         which removes them on all nodes",
         command("repair --accept-loss", cli)
     );
     ensure(accept_loss, hint)?;
@@ -387,8 +393,14 @@ fn damaged_files(store: &Store, cli: &Cli) -> Result<BTreeMap<PathBuf, String>> 
         .collect())
 }
 
-fn report(damage: &Damage, files: &BTreeMap<PathBuf, String>, cli: &Cli) -> Result<()> {
-    for problem in files.values() {
+fn report(
+    store: &Store,
+    damage: &Damage,
+    files: &BTreeMap<PathBuf, String>,
+    cli: &Cli,
+) -> Result<()> {
+    let described = store.maintenance().known_damage()?;
+    for problem in files.values().chain(&described) {
         say!("{problem}");
     }
 

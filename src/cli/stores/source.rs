@@ -263,7 +263,7 @@ fn is_unused(space: &Space) -> bool {
 pub fn report_local_spaces(store: &Store) -> Result<()> {
     let mut local = store.status()?.spaces;
     local.retain(|space| space.name.is_local() && space.name.feed_target().is_none());
-    local.retain(|space| !is_emptied(space));
+    local.retain(|space| !is_emptied(space) && !space.name.is_hidden());
     if !local.is_empty() {
         let names = local.iter().map(|space| &space.name).join(", ");
         say!("local spaces (names that start with a dot) are not replicated: {names}");

@@ -22,6 +22,16 @@ struct Node {
     store: PathBuf,
 }
 
+/// This version and the earlier one, with the same store.
+fn both_versions(store: &Path) -> [Node; 2] {
+    let current = PathBuf::from(env!("CARGO_BIN_EXE_consilience"));
+    let earlier = location_of("an earlier command", "CONSILIENCE_EARLIER_VERSION").into();
+    [current, earlier].map(|program| Node {
+        program,
+        store: store.into(),
+    })
+}
+
 /// Runs a test with a node of each version, in both orders.
 fn in_both_orders(test: fn(&Node, &Node)) {
     let current = PathBuf::from(env!("CARGO_BIN_EXE_consilience"));
@@ -485,12 +495,7 @@ fn versions_take_turns_with_one_store() {
 #[ignore = "needs an earlier version"]
 fn an_upgrade_keeps_the_episodes_that_only_the_index_still_has() {
     let folder = tempfile::tempdir().unwrap();
-    let node = |program: PathBuf| Node {
-        program,
-        store: folder.path().join("store"),
-    };
-    let current = node(env!("CARGO_BIN_EXE_consilience").into());
-    let earlier = node(location_of("an earlier command", "CONSILIENCE_EARLIER_VERSION").into());
+    let [current, earlier] = both_versions(&folder.path().join("store"));
 
     earlier.ok(&format!("cite large {}", (0..MANY).format(" ")));
     let mut holder = earlier.serve();
@@ -535,4 +540,81 @@ fn commands_work_while_the_other_version_has_the_store_open() {
         assert_eq!(first.patterns("ls"), ["a", "turn-01"]);
         assert_reads([first, &second], &[1]);
     });
+}
+
+impl Node {
+    /// Writes `count` texts of 60 KB, of which 140 fill a log file.
+    fn load_long_texts(&self, count: usize) {
+        let line = |number: usize| {
+            let pattern = format!("long-{number}");
+            let text = format!("{number:04} ").repeat(12_000);
+            serde_json::json!({ "pattern": pattern, "text": text })
+        };
+        let file = self.store.with_extension("jsonl");
+        fs::write(&file, (0..count).map(line).join("\n")).unwrap();
+        self.ok(&format!("load --as-observations {}", file.display()));
+    }
+
+    /// The log files, oldest first.
+    fn log_files(&self) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.store.join("log")).unwrap();
+        let paths = entries.map(|entry| entry.unwrap().path());
+        paths
+            .filter(|path| !path.ends_with("next"))
+            .sorted()
+            .collect()
+    }
+}
+
+#[test]
+#[ignore = "needs an earlier version"]
+fn files_that_the_other_version_has_compacted_away_are_not_missing() {
+    in_both_orders(|first, second| {
+        let second = second.on_store_of(first);
+        first.ok("cite kept ep-1");
+        first.load_long_texts(400);
+        first.ok("cite kept ep-2");
+        let before = first.log_files();
+
+        // This pass starts no file, so the newest one still begins with the other's records.
+        let ids = (0..400).map(|number| format!("long-{number}"));
+        second.ok(&format!("remove {}", ids.format(" ")));
+        second.ok("verify");
+        let after = first.log_files();
+        assert!(after[0] != before[0] && after.last() == before.last());
+
+        for node in [first, &second, first] {
+            node.ok("verify");
+            fs::remove_dir_all(node.store.join("index")).unwrap();
+            node.ok("verify");
+            node.ok("compact");
+            assert_eq!(node.patterns("ls"), ["kept"]);
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs an earlier version"]
+fn a_log_file_that_was_lost_before_or_after_an_upgrade_is_reported() {
+    for is_lost_before in [true, false] {
+        let folder = tempfile::tempdir().unwrap();
+        let [current, earlier] = both_versions(&folder.path().join("store"));
+        // No text of the first file is still needed, only this episode.
+        earlier.ok("cite kept ep-1");
+        earlier.load_long_texts(150);
+        let ids = (0..150).map(|number| format!("long-{number}"));
+        earlier.ok(&format!("remove {}", ids.format(" ")));
+        earlier.ok("verify");
+
+        if !is_lost_before {
+            current.ok("get kept");
+        }
+        fs::remove_file(&earlier.log_files()[0]).unwrap();
+        if is_lost_before {
+            assert!(!current.run("verify").status.success());
+        }
+        fs::remove_dir_all(current.store.join("index")).unwrap();
+        let verdict = String::from_utf8(current.run("verify").stderr).unwrap();
+        assert!(verdict.contains("a log file is missing"), "{verdict}");
+    }
 }

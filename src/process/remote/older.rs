@@ -89,6 +89,8 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
         Call::PatternCount(space) => {
             Reply::PatternCount(holder.call(&Call::view(space.clone()))?.1)
         }
+        // Such a lock holder reports damage only when it is asked to verify the store.
+        Call::KnownDamage => Reply::KnownDamage(Vec::new()),
         Call::Candidates(..) => Reply::Candidates(None),
         Call::Continuations(space, ids) => {
             let mut found = Vec::new();

@@ -21,7 +21,7 @@ def _close_inherited() -> None:
     locks = set()
     for folder in folders:
         databases = (folder / "index/db", *folder.glob("index/sled-*/db"))
-        for path in (folder / "LOCK", *databases, *folder.glob("remotes/*/LOCK")):
+        for path in (folder / "LOCK", folder / "log", *databases, *folder.glob("remotes/*/LOCK")):
             try:
                 info = path.stat()
             except OSError:

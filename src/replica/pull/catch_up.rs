@@ -30,7 +30,7 @@ use crate::model::merkle::{Prefix, Tree};
 use crate::model::{Actor, Content, Digest, Dot, Event, Key, PatternId, Versions};
 use crate::replica::error::{Error, Result};
 use crate::replica::rules::Rule;
-use crate::replica::state::{AnyReplica, includes};
+use crate::replica::state::{AnyReplica, DAMAGED_LOG, includes};
 use crate::replica::storage::{CatchUp, EventHashes, Position, Record, State, Theirs};
 
 /// The most patterns that a peer may report as lost. They take about 45 MB.
@@ -76,6 +76,8 @@ pub(super) struct CatchUpClient {
     hashed: Versions,
     /// How many patterns the peer has reported as lost.
     lost: usize,
+    /// Whether the peer has sent entries that this replica has removed.
+    has_sent_removed: bool,
     /// Actors whose history differs at the peer.
     forks: Vec<Actor>,
     result: CatchUp,
@@ -433,7 +435,13 @@ impl CatchUpClient {
         // Removed entries may have been erased. A peer that reports damage has applied the same
         // removals, and the repair needs its whole state.
         if !self.is_damaged && Rule::SkipRemoved.holds() {
+            let is_known = state
+                .entries
+                .iter()
+                .any(|(dot, _)| replica.has_applied(dot));
+            let sent = is_known.then(|| state.entries.clone());
             state = replica.without_removed(state)?;
+            self.has_sent_removed |= matches!(sent, Some(sent) if sent != state.entries);
             if state.entries.is_empty() {
                 let key = replica.key(&pattern);
                 self.result.patterns.insert(key, Theirs::Nothing);
@@ -548,7 +556,19 @@ impl CatchUpClient {
             return self.next_request(replica, peer);
         }
 
-        let keeps_both = self.result.versions == replica.versions;
+        match self.result.patterns.get(&DAMAGED_LOG) {
+            // With the peer's marker, this replica could no longer tell its removals from losses.
+            // The peer has to pull them first.
+            Some(Theirs::Lost) if self.has_sent_removed => return Ok(Next::Done(Outcome::Busy)),
+            // A peer that is behind may restore what has been removed since. The marker stays, so
+            // that this does not spread, and so that a peer with all events corrects it.
+            Some(Theirs::Nothing) if !includes(&self.result.versions, &replica.versions) => {
+                self.result.patterns.remove(&DAMAGED_LOG);
+            }
+            _ => {}
+        }
+
+        let keeps_both = self.result.versions == replica.versions && !self.result.has_lost_records;
         if self.is_damaged && !keeps_both {
             // With different version vectors, a merge would treat the entries missing on the
             // damaged side as removed.

@@ -7,11 +7,12 @@ use std::io;
 
 use crdts::CvRDT;
 
-use super::{Disk, StartRecord};
+use super::Disk;
 use crate::model::codec::{encode, read};
 use crate::replica::Position;
 use crate::storage::index::rows::{REWRITE, RewriteCursor, damaged};
 use crate::storage::sharing::lock;
+use crate::storage::starts::read_start_records;
 
 /// A file grows to at least this multiple of its start records, however many spaces and actors
 /// those describe.
@@ -21,6 +22,7 @@ impl Disk {
     /// Describes all spaces and drops if the current file is empty.
     pub(super) fn append_start_records(&mut self) -> io::Result<()> {
         if self.log.is_at_file_start() {
+            self.log.append_marker()?;
             for (number, space) in &self.spaces {
                 space.append_start(*number, &mut self.log)?;
             }
@@ -34,15 +36,10 @@ impl Disk {
 
     /// Advances each space's `complete_from` past the events that precede the first log file.
     pub(super) fn update_complete_from(&mut self) -> io::Result<()> {
-        for scanned in self.log.records(self.log.start()) {
-            let (_, Some(raw)) = scanned? else { continue };
-            if !raw.is_start {
-                break;
-            }
-
-            self.start_records_size = self.start_records_size.max(raw.next - self.log.start());
-            if let Some(space) = self.spaces.get_mut(&raw.space) {
-                let (_, versions): StartRecord = read(raw.body()).map_err(damaged)?;
+        let first = read_start_records(&self.log, self.log.start())?;
+        self.start_records_size = self.start_records_size.max(first.size);
+        for (number, (_, versions)) in first.spaces {
+            if let Some(space) = self.spaces.get_mut(&number) {
                 space.complete_from.merge(versions);
             }
         }
@@ -81,14 +78,15 @@ impl Disk {
     /// Deletes the files that end at or before `until`. No space may need their records.
     #[cfg(feature = "internals")]
     pub fn truncate(&mut self, until: Position) -> io::Result<()> {
-        self.prepare_truncation()?;
+        self.prepare_truncation(until)?;
         self.reader.index.sync()?;
         while self.delete_oldest_file(until)? {}
         Ok(())
     }
 
-    /// Commits, so that the files that no space needs can be deleted. Sync the index before that.
-    pub fn prepare_truncation(&mut self) -> io::Result<()> {
+    /// Commits, and records that no space needs the files that end at or before `until`. Sync the
+    /// index before deleting them.
+    pub fn prepare_truncation(&mut self, until: Position) -> io::Result<()> {
         // The remaining files must describe all spaces, and contain the position of the index.
         self.append_start_records()?;
         self.stage_position(self.log.end());
@@ -97,6 +95,7 @@ impl Disk {
         // Append an end marker, so that damage in the last write is never mistaken for a torn
         // write. Once the old files are deleted, that write holds the only copy of the re-appended
         // data.
+        self.log.release_files(until);
         self.is_end_marked = false;
         self.mark_end()
     }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -52,6 +53,17 @@ pub trait Files: Send + Sync {
     /// store. Durable when it returns. Does not change [`Files::format`].
     fn allow_drops(&self) -> io::Result<()> {
         Ok(())
+    }
+
+    /// Like [`Files::list`], but notices the files that other programs have deleted or truncated.
+    fn list_again(&self) -> io::Result<BTreeMap<Position, u64>> {
+        self.list()
+    }
+
+    /// The positions that the newest file is known to have held, or an empty range at 0. A log that
+    /// ends earlier has lost durable writes.
+    fn last_known_file(&self) -> Range<Position> {
+        0..0
     }
 
     /// Fails if the files were deleted or replaced, so that the next process would miss a write.
@@ -102,9 +114,17 @@ struct Tail {
     /// The end of the zeros after them.
     preallocated_end: Position,
     small_writes: u32,
+    /// Whether this process has synced the log. One that was killed may have left a write that is
+    /// readable, but not durable.
+    is_synced: bool,
 }
 
-/// File name of the clean-shutdown marker: see [`Files::write_shutdown_marker`].
+/// No log gets this long, so a marker with a higher position is damaged.
+const POSITION_MAX: Position = 1 << 60;
+
+/// File name of the clean-shutdown marker: see [`Files::write_shutdown_marker`]. Its stamp is also
+/// the [`Files::last_known_file`], so the first write to each log file replaces the marker with one
+/// that matches no file.
 const SHUTDOWN_MARKER: &str = "next";
 
 #[derive(Serialize, Deserialize)]
@@ -114,9 +134,18 @@ struct ShutdownMarker<'a> {
     content: &'a [u8],
 }
 
+impl ShutdownMarker<'_> {
+    /// Encodes the marker, followed by its CRC-32, which earlier versions ignore.
+    fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = encode(self);
+        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+        bytes
+    }
+}
+
 /// Identifies the state of the last log file. A write, a copy or a restore from backup changes the
 /// ctime or the inode. A rollback of the whole disk is undetectable here: see `replica/forks.rs`.
-#[derive(PartialEq, Serialize, Deserialize)]
+#[derive(PartialEq, Default, Serialize, Deserialize)]
 struct LogStamp {
     start: Position,
     length: u64,
@@ -129,6 +158,8 @@ pub struct LogDirectory {
     segments: Segments,
     tail: Mutex<Tail>,
     is_read_only: bool,
+    /// Whether the directory should have had a file when it was opened, but had none.
+    has_lost_all_files: bool,
     format: AtomicU32,
     raise_format: RaiseFormat,
 }
@@ -172,7 +203,7 @@ impl LogDirectory {
         let tail = Mutex::new(Tail {
             end,
             preallocated_end: end,
-            small_writes: 0,
+            ..Tail::default()
         });
 
         let format = AtomicU32::new(1);
@@ -181,6 +212,7 @@ impl LogDirectory {
             segments,
             tail,
             is_read_only,
+            has_lost_all_files: false,
             format,
             raise_format,
         })
@@ -192,6 +224,47 @@ impl LogDirectory {
         self.format = AtomicU32::new(format);
         self.raise_format = raise_format;
         self
+    }
+
+    /// Declares that the log has been created before, so that it is damaged if it has no file.
+    pub fn expect_files(mut self) -> io::Result<Self> {
+        self.has_lost_all_files = self.list()?.is_empty();
+        Ok(self)
+    }
+
+    /// Makes the writes of earlier processes durable, before anything refers to their end.
+    fn sync_inherited_writes(&self) -> io::Result<()> {
+        let mut tail = lock(&self.tail);
+        if !tail.is_synced && tail.end > 0 {
+            platform::sync_data(&self.segments.writable(tail.end)?.1)?;
+            tail.is_synced = true;
+        }
+        Ok(())
+    }
+
+    /// Not synced: the marker may be older or missing after a power loss.
+    fn write_marker(&self, marker: &ShutdownMarker<'_>) -> io::Result<()> {
+        self.segments.file_path(marker.log.start)?;
+        let directory = self.segments.path();
+        let path = directory.join(SHUTDOWN_MARKER);
+        let marker = marker.to_bytes();
+        if fs::read(&path).is_ok_and(|old| old == marker) {
+            return Ok(());
+        }
+
+        self.sync_inherited_writes()?;
+        let mut file =
+            platform::temporary_file(&tempfile::Builder::new(), directory, Visibility::Private)?;
+        file.write_all(&marker)?;
+        platform::persist(file, &path)
+    }
+
+    fn read_marker(&self) -> Option<(LogStamp, Vec<u8>)> {
+        let bytes = fs::read(self.segments.path().join(SHUTDOWN_MARKER)).ok()?;
+        let marker: ShutdownMarker<'_> = read(&bytes).ok()?;
+        // Earlier versions write no checksum.
+        let is_intact = bytes == marker.to_bytes() || bytes == encode(&marker);
+        is_intact.then(|| (marker.log, marker.content.into()))
     }
 
     /// Truncates the preallocated zeros.
@@ -234,6 +307,7 @@ impl Files for LogDirectory {
 
         environment::before_log_change(0)?;
         self.trim()?;
+        self.sync_inherited_writes()?;
         self.segments.create(start)?;
         let mut tail = lock(&self.tail);
         tail.end = start;
@@ -288,7 +362,34 @@ impl Files for LogDirectory {
         platform::sync_data(&file)?;
         self.check_not_replaced()?;
         tail.end = end;
+        tail.is_synced = true;
+        drop(tail);
+
+        if at == start {
+            let log = LogStamp {
+                start,
+                length: end - start,
+                ..LogStamp::default()
+            };
+            if let Err(error) = self.write_marker(&ShutdownMarker { log, content: &[] }) {
+                tracing::debug!(%error, "cannot record the end of the log");
+            }
+        }
         Ok(())
+    }
+
+    fn list_again(&self) -> io::Result<BTreeMap<Position, u64>> {
+        self.segments.read_lengths()
+    }
+
+    fn last_known_file(&self) -> Range<Position> {
+        match self.read_marker() {
+            Some((LogStamp { start, length, .. }, _)) if start.max(length) < POSITION_MAX => {
+                start..start + length
+            }
+            // The length is unknown, but a gap of any size is damage.
+            _ => 0..self.has_lost_all_files.into(),
+        }
     }
 
     fn check_not_replaced(&self) -> io::Result<()> {
@@ -326,26 +427,15 @@ impl Files for LogDirectory {
 
         self.trim()?;
         platform::pin_change_time(&self.segments.writable(Position::MAX)?.1)?;
-        let log = self.stamp()?;
-        self.segments.file_path(log.start)?;
-        let directory = self.segments.path();
-        let path = directory.join(SHUTDOWN_MARKER);
-        let marker = encode(&ShutdownMarker { log, content });
-        if fs::read(&path).is_ok_and(|old| old == marker) {
-            return Ok(());
-        }
-
-        // Not synced: the marker may be missing after a power loss.
-        let mut file =
-            platform::temporary_file(&tempfile::Builder::new(), directory, Visibility::Private)?;
-        file.write_all(&marker)?;
-        platform::persist(file, &path)
+        let mut log = self.stamp()?;
+        // Another program may have truncated the file.
+        log.length = lock(&self.tail).end - log.start;
+        self.write_marker(&ShutdownMarker { log, content })
     }
 
     fn read_shutdown_marker(&self) -> Option<Vec<u8>> {
-        let bytes = fs::read(self.segments.path().join(SHUTDOWN_MARKER)).ok()?;
-        let marker: ShutdownMarker<'_> = read(&bytes).ok()?;
-        (marker.log == self.stamp().ok()?).then(|| marker.content.into())
+        let (log, content) = self.read_marker()?;
+        (log == self.stamp().ok()?).then_some(content)
     }
 
     fn format(&self) -> u32 {

@@ -84,6 +84,24 @@ impl Segments {
         Ok(lengths)
     }
 
+    /// Like [`Segments::lengths`], but asks the file system. Leaves out the files that are gone.
+    pub fn read_lengths(&self) -> io::Result<BTreeMap<Position, u64>> {
+        let mut lengths = self.lengths()?;
+        // The files of a directory that was moved cannot be found by their paths.
+        if self.file_path(0).is_ok() {
+            lengths.retain(
+                |start, length| match fs::metadata(self.path.join(file_name(*start))) {
+                    Ok(metadata) => {
+                        *length = metadata.len();
+                        true
+                    }
+                    Err(error) => error.kind() != io::ErrorKind::NotFound,
+                },
+            );
+        }
+        Ok(lengths)
+    }
+
     /// The file that contains a position, open for reading, and where it starts.
     pub fn readable(&self, at: Position) -> io::Result<(Position, Arc<File>)> {
         match self.try_readable(at) {

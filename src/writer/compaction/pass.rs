@@ -94,13 +94,14 @@ impl WriterThread {
         if self.compaction.pass.is_some() {
             return Ok(());
         }
-        let (saved, log_start) = {
+        let (saved, oldest_end) = {
             let mut disk = lock(&self.disk);
-            (disk.rewrite_cursor()?, disk.log().start())
+            (disk.rewrite_cursor()?, disk.log().oldest_file_end())
         };
         let cursor = self.compaction.cursor.or(saved);
-        let Some(RewriteCursor { cut, next }) = cursor.filter(|cursor| cursor.cut > log_start)
-        else {
+        let has_file_left =
+            |cursor: &RewriteCursor| matches!(oldest_end, Some(end) if end <= cursor.cut);
+        let Some(RewriteCursor { cut, next }) = cursor.filter(has_file_left) else {
             return Ok(());
         };
 
@@ -203,11 +204,13 @@ impl WriterThread {
             Stage::Copying(until) => {
                 // Move the cursors of idle spaces into the files that remain.
                 self.touched_spaces.extend(self.replicas.keys().cloned());
-                lock(&self.disk).prepare_truncation()?;
+                lock(&self.disk).prepare_truncation(until)?;
                 Stage::Syncing(until)
             }
             Stage::Syncing(until) => {
-                self.index.sync()?;
+                // Its files may have been deleted.
+                let synced = self.index.sync();
+                synced.inspect_err(|_| lock(&self.disk).invalidate_index())?;
                 Stage::Deleting(until)
             }
             Stage::Deleting(until) if lock(&self.disk).delete_oldest_file(until)? => stage,

@@ -56,9 +56,10 @@ struct Progress {
 
 impl Writer {
     /// Rewrites the log without outdated records and expired text. Fails if the log has damaged
-    /// records: rewriting it could lose patterns, so that is left to an explicit repair.
+    /// records or missing contents: rewriting it could lose patterns, so that is left to a repair.
     pub fn compact(&self) -> Result<()> {
         self.check_no_damaged_records()?;
+        self.check_no_missing_contents()?;
         self.expire_all(milliseconds(environment::now()))?;
         self.rewrite()
     }

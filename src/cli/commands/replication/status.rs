@@ -29,6 +29,7 @@ use crate::ui::terminal::say;
 pub fn status(source: &Source, cli: &Cli) -> Result<()> {
     let store = source.open(cli)?;
     let mut status = store.status()?;
+    let damage = store.maintenance().known_damage()?;
     let peers_result = default_if(ErrorKind::NotConnected, store.cluster().peers().map(Some));
     let peers = default_if_offline(peers_result.clone())?;
     if let Err(error) = &peers_result {
@@ -61,6 +62,7 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
             "read_only": status.is_read_only,
             "log_bytes": status.log_bytes,
             "write_failure": status.write_failure,
+            "damage": damage,
             "connected": peers.is_some(),
             "revoked": revoked_id.is_some(),
             "spaces": status.spaces.iter().map(row).collect::<Value>(),
@@ -88,6 +90,9 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
     }
     if let Some(failure) = status.write_failure {
         say!("the last write failed: {failure}");
+    }
+    for problem in damage {
+        say!("{problem}");
     }
 
     let is_internal = |space: &SpaceStatus| space.name.feed_target().is_some() && space.lost == 0;

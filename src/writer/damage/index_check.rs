@@ -9,16 +9,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use super::error::{Error, ErrorKind, Result};
-use super::handle::Writer;
-use super::thread::WriterThread;
-use super::thread::job::OWN_COMMIT;
 use crate::model::codec::entries_digest;
 use crate::model::{Author, Dot, Entries, Key, SpaceName};
 use crate::replica::{Position, Replica, Storage};
 use crate::storage::{
     Detail, Disk, Files, MemoryIndex, ReadOnlyFiles, Reader, SpaceReplica, SpaceStorage, lock,
 };
+use crate::writer::error::{Error, ErrorKind, Result};
+use crate::writer::handle::Writer;
+use crate::writer::thread::WriterThread;
+use crate::writer::thread::job::OWN_COMMIT;
 
 /// A comparison starts over if the log is compacted or the index rebuilt under it. Compaction can
 /// only finish the pass that was in progress.
@@ -93,6 +93,8 @@ impl Writer {
             end: baseline.log_end,
         });
         let mut disk = Disk::open(files, Arc::new(MemoryIndex::default()))?;
+        // The store keeps its own index, so there is nothing to log.
+        disk.rebuild = None;
         disk.start_replay()?;
         let disk = Arc::new(Mutex::new(disk));
 
@@ -134,7 +136,7 @@ impl Writer {
     }
 
     /// Discards the index, and rebuilds it from the log.
-    pub(super) fn rebuild_index(&self) -> Result<()> {
+    pub(in crate::writer) fn rebuild_index(&self) -> Result<()> {
         self.wait(OWN_COMMIT, |writer| {
             // The commit that follows this job does the rebuilding.
             lock(&writer.disk).invalidate_index();

@@ -1,0 +1,81 @@
+//! Finds damaged and missing parts of the log, and remembers them until they are compacted away.
+
+use std::collections::btree_map::Entry;
+use std::io;
+
+use super::Disk;
+use crate::model::Versions;
+use crate::replica::Position;
+use crate::storage::starts::read_start_records;
+
+impl Disk {
+    /// Checks about `length` bytes of the log from `from`. Returns the number of damaged records,
+    /// and the position at which to continue.
+    pub fn find_damage(&mut self, from: Position, length: u64) -> io::Result<(usize, Position)> {
+        let from = from.max(self.log.start());
+        let mut count = 0;
+        for scanned in self.log.records(from) {
+            let (at, raw) = scanned?;
+            if at - from >= length {
+                return Ok((count, at));
+            }
+            if raw.is_none() {
+                count += 1;
+                self.last_damage = self.last_damage.max(Some(at));
+            }
+        }
+        Ok((count, self.log.end()))
+    }
+
+    /// Remembers that the record at this position is damaged.
+    pub(in crate::storage) fn note_damage(&mut self, at: Position) {
+        // Every space that replays the log finds the same record.
+        if self.last_damage < Some(at) {
+            tracing::error!(
+                position = at,
+                "a log record is damaged or missing; repair the store"
+            );
+            self.last_damage = Some(at);
+        }
+    }
+
+    /// Whether the log still has a record that this process has found to be damaged.
+    pub fn has_known_damage(&self) -> bool {
+        self.last_damage.is_some_and(|at| at >= self.log.start())
+    }
+
+    /// Describes the damage to the log that shows without reading it.
+    pub fn describe_damage(&self) -> io::Result<Option<String>> {
+        if let Some(gap) = self.log.gaps()?.first() {
+            let end = gap.end;
+            return Ok(Some(format!(
+                "a log file is missing or truncated before position {end}"
+            )));
+        }
+        let record = self.last_damage.filter(|_| self.has_known_damage());
+        Ok(record.map(|at| format!("the log record at position {at} is damaged")))
+    }
+
+    /// See [`Storage::versions_after`](crate::replica::Storage::versions_after).
+    pub(in crate::storage) fn versions_after(
+        &mut self,
+        space: u16,
+        at: Position,
+    ) -> io::Result<Option<Versions>> {
+        let Some(start) = self.log.next_file_start(at + 1) else {
+            return Ok(None);
+        };
+        let records = match self.starts_after_damage.entry(start) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(read_start_records(&self.log, start)?),
+        };
+        if records.has_damage || records.size == 0 {
+            return Ok(None);
+        }
+
+        Ok(Some(match records.spaces.get(&space) {
+            Some((_, versions)) => versions.clone(),
+            None => Versions::new(),
+        }))
+    }
+}

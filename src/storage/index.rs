@@ -41,6 +41,12 @@ pub trait Index: Send + Sync {
         Ok(())
     }
 
+    /// The number of completed write-backs since the index was opened or cleared.
+    #[cfg(feature = "internals")]
+    fn write_backs(&self) -> u64 {
+        0
+    }
+
     /// Makes all earlier batches durable.
     fn sync(&self) -> io::Result<()>;
     /// Fails if a write has failed, possibly in the background. The index must then be cleared.

@@ -40,6 +40,12 @@ pub struct Reader {
 }
 
 impl Reader {
+    /// Returns the index, so that a test can force a write-back.
+    #[cfg(feature = "internals")]
+    pub fn index(&self) -> Arc<dyn Index> {
+        self.index.clone()
+    }
+
     /// Makes this handle fail to read patterns, because its index is about to be cleared.
     pub fn invalidate(&mut self) {
         self.is_index_incomplete = true;

@@ -337,6 +337,11 @@ impl Index for Memtable {
         buffer.check()
     }
 
+    #[cfg(feature = "internals")]
+    fn write_backs(&self) -> u64 {
+        lock(&self.shared.buffer).write_backs
+    }
+
     fn check(&self) -> io::Result<()> {
         lock(&self.shared.buffer).check()?;
         self.shared.base.check()

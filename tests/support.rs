@@ -5,6 +5,7 @@ pub mod contains;
 pub mod files;
 pub mod mount;
 mod samples;
+mod seeds;
 
 use std::fs::File;
 use std::io::BufReader;
@@ -23,6 +24,7 @@ use consilience::writer::{Identity, IndexSource, Writer};
 use consilience::{Space, Store};
 
 use self::samples::data;
+pub use self::seeds::{has_default_seeds, is_soak, seeds, size, variable};
 
 pub const IDENTITY: Identity = Identity {
     replica: ReplicaId(1),
@@ -286,18 +288,6 @@ pub fn assert_golden(name: &str, text: &str) {
         "{} differs; if the change is intended, run with CONSILIENCE_GOLDEN=write",
         path.display()
     );
-}
-
-/// Reads a number, such as an iteration count or seed, from the environment variable `name`.
-pub fn budget(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |value| value.parse().unwrap())
-}
-
-/// Reads the size of a randomized test from the environment variable `name`. The default is
-/// `small`, or `full` if `CONSILIENCE_FULL_SIZE` is 1.
-pub fn size(name: &str, small: u64, full: u64) -> u64 {
-    let is_full_size = budget("CONSILIENCE_FULL_SIZE", 0) == 1;
-    budget(name, if is_full_size { full } else { small })
 }
 
 /// Returns the tenant of a space, in a host without peers that quotes episodes.

@@ -8,7 +8,7 @@ use consilience::{Filter, Hit, Observation, Space, Store};
 use serde_json::json;
 
 use super::earlier_version::EarlierVersion;
-use crate::support::cosine;
+use crate::support::{cosine, has_default_seeds, seeds};
 
 const WORDS: [&str; 3] = ["tea", "rain", "walk"];
 
@@ -169,13 +169,16 @@ fn filtered_queries_equal_a_scan_whichever_process_has_the_store_open() {
     let attached = Store::options().attached().open(directory.path()).unwrap();
     let earlier = EarlierVersion::start(directory.path(), &["SearchWhere", "SimilarWhere"]);
 
-    for store in [&local, &attached, &earlier.attach()] {
-        let space = store.space("s").unwrap();
-        for seed in 0..40 {
-            check_random_query(&space, &rows, seed);
+    let stores = [&local, &attached, &earlier.attach()];
+    let spaces = stores.map(|store| store.space("s").unwrap());
+    for seed in seeds(40, 40) {
+        for space in &spaces {
+            check_random_query(space, &rows, seed);
         }
     }
-    assert!(earlier.rejected_calls() > 0);
+    if has_default_seeds() {
+        assert!(earlier.rejected_calls() > 0);
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::process::{self, Stdio};
 use consilience::sim::Random;
 use consilience::{Observation, Store};
 
-use crate::support::{child, size};
+use crate::support::{child, has_default_seeds, seeds, size};
 
 /// Enough to fill several segments of sled.
 const PATTERNS: usize = 3000;
@@ -64,25 +64,28 @@ fn a_damaged_index_is_rebuilt_by_the_second_start() {
         process::exit(i32::from(!is_whole));
     }
 
-    let mut panics = 0;
-    let cases = size("CONSILIENCE_CASES", 4, 50);
-    // The layout of sled's file depends on timing, so no seed is certain to cause a panic.
-    for seed in 1..=cases + 100 {
-        if seed > cases && panics > 0 {
-            break;
-        }
-        let store = tempfile::tempdir().unwrap();
-        fill(store.path());
-        damage(&generation(store.path()).join("db"), &mut Random::new(seed));
-
-        let mut code = start(store.path());
-        if code == Some(PANICKED) {
-            panics += 1;
-            code = start(store.path());
-        }
-        assert_eq!(code, Some(0), "seed {seed}");
+    let panics = seeds(4, 50)
+        .filter(|seed| damage_and_restart(*seed))
+        .count();
+    if has_default_seeds() {
+        // The layout of sled's file depends on timing, so no seed is certain to cause a panic.
+        assert!(panics > 0 || (size(4, 50) + 1..).take(100).any(damage_and_restart));
     }
-    assert!(panics > 0);
+}
+
+/// Asserts that a store recovers from a damaged index. Returns whether the first start panicked.
+fn damage_and_restart(seed: u64) -> bool {
+    let store = tempfile::tempdir().unwrap();
+    fill(store.path());
+    damage(&generation(store.path()).join("db"), &mut Random::new(seed));
+
+    let mut code = start(store.path());
+    let has_panicked = code == Some(PANICKED);
+    if has_panicked {
+        code = start(store.path());
+    }
+    assert_eq!(code, Some(0), "seed {seed}");
+    has_panicked
 }
 
 #[test]

@@ -17,7 +17,7 @@ use consilience::storage::{
     Batch, Detail, Disk, Index, SpaceReplica, SpaceStorage, TemporaryFiles, is_block, lock,
 };
 
-use crate::support::{self, budget, episodes, label, pattern, replica, size, text};
+use crate::support::{self, episodes, label, pattern, replica, seeds, text};
 
 type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 
@@ -337,9 +337,7 @@ fn run(seed: u64) -> Result {
 
 #[test]
 fn blocks_equal_plain_entries_after_random_changes_and_power_cuts() {
-    let first = budget("CONSILIENCE_SEED", 1);
-    for seed in first..first + size("CONSILIENCE_CASES", 4, 200) {
-        println!("seed {seed}");
+    for seed in seeds(4, 200) {
         run(seed).unwrap();
     }
 }

@@ -1,6 +1,4 @@
 //! Fills and frees a real disk under a store that is in use. Needs root to mount a tmpfs.
-//!
-//! `CONSILIENCE_FULL_DISKS` sets the number of random histories, and `CONSILIENCE_SEED` the first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -13,8 +11,8 @@ use std::time::{Duration, Instant};
 use consilience::sim::Random;
 use consilience::{Error, ErrorKind, ErrorReason, Observation, Space, Store};
 
-use crate::support::budget;
 use crate::support::mount::Mount;
+use crate::support::seeds;
 
 /// How often a history opens the store, and how many steps it takes each time.
 const LIVES: usize = 3;
@@ -273,8 +271,7 @@ fn run(seed: u64, directory: &Path, filler: PathBuf) -> usize {
 #[test]
 #[ignore = "needs root"]
 fn every_call_returns_and_no_acknowledged_write_is_lost() {
-    let first = budget("CONSILIENCE_SEED", 1);
-    for seed in (first..).take(budget("CONSILIENCE_FULL_DISKS", 2).try_into().unwrap()) {
+    for seed in seeds(2, 2) {
         let disk = Tmpfs::mount();
         let (directory, filler) = (disk.store(), disk.filler());
         let (sender, outcome) = channel();

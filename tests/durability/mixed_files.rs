@@ -10,7 +10,7 @@ use consilience::sim::Random;
 use consilience::storage::{Batch, Index, Log, LogDirectory, MemoryIndex, SledIndex};
 use consilience::{Observation, Space, Store};
 
-use crate::support;
+use crate::support::{self, has_default_seeds, seeds};
 
 const FIRST_LOG_FILE: &str = "log/00000000000000000000.log";
 
@@ -99,9 +99,9 @@ fn has_intact_log(store: &Path, clones: [&Path; 2]) -> bool {
 #[ignore = "slow"]
 fn files_of_a_diverged_clone_never_mix_up_patterns() {
     let mut intact_logs = 0;
-    let count = support::budget("CONSILIENCE_CASES", 1_000).div_ceil(50);
     // Seed 85 combines a log that has no end marker with the index of a compacted clone.
-    for seed in std::iter::once(85).chain(0..count) {
+    let regression = has_default_seeds().then_some(85);
+    for seed in regression.into_iter().chain(seeds(20, 20)) {
         let mut random = Random::new(seed);
         let directory = tempfile::tempdir().unwrap();
         let [desk, laptop] = ["desk", "laptop"].map(|name| directory.path().join(name));
@@ -133,7 +133,9 @@ fn files_of_a_diverged_clone_never_mix_up_patterns() {
             }
         }
     }
-    assert!(intact_logs > 0);
+    if has_default_seeds() {
+        assert!(intact_logs > 0);
+    }
 }
 
 fn assert_reads_match_log(store: &Path, context: &str) {

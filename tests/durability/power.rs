@@ -1,7 +1,7 @@
 //! Simulates power cuts and disk failures from a recording of a process's file system calls.
 //!
 //! `tests/shim` records the calls, and `power/disk.rs` computes the disk images that a power cut
-//! could leave. `CONSILIENCE_KILLS` sets the number of cuts.
+//! could leave.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -16,7 +16,7 @@ use super::kill::{count, write};
 use crate::shim;
 use crate::shim::Event;
 use crate::support::files::{log_files, use_small_log_files};
-use crate::support::{budget, child, size};
+use crate::support::{child, seeds, size};
 
 mod disk;
 
@@ -66,22 +66,24 @@ fn a_power_cut_loses_no_acknowledged_write() {
         return write_and_acknowledge(&folder);
     }
 
-    let scratch = shim::scratch();
-    let folder = scratch.path().join("disk");
-    let log = scratch.path().join("log");
-    fs::create_dir(&folder).unwrap();
+    for seed in seeds(1, 1) {
+        let scratch = shim::scratch();
+        let folder = scratch.path().join("disk");
+        let log = scratch.path().join("log");
+        fs::create_dir(&folder).unwrap();
 
-    for process in 0..PROCESSES {
-        let mut child = shim::child(&folder);
-        child.env("SHIM_LOG", &log);
-        if process % 2 == 0 {
-            // Kill every other process. The first one dies while creating the store.
-            child.env("SHIM_KILL_AT", (10 + 60 * process).to_string());
+        for process in 0..PROCESSES {
+            let mut child = shim::child(&folder);
+            child.env("SHIM_LOG", &log);
+            if process % 2 == 0 {
+                // Kill every other process. The first one dies while creating the store.
+                child.env("SHIM_KILL_AT", (10 + 60 * process).to_string());
+            }
+            shim::output(child);
         }
-        shim::output(child);
-    }
 
-    cut_power(&shim::read_log(&log), 0, |_| {});
+        cut_power(seed, &shim::read_log(&log), 0, |_| {});
+    }
 }
 
 /// A child process that adds to a large pattern while another thread rewrites the log.
@@ -114,23 +116,25 @@ fn a_power_cut_during_a_rewrite_loses_nothing() {
         return write_during_a_rewrite(&folder);
     }
 
-    let scratch = shim::scratch();
-    let folder = scratch.path().join("disk");
-    let log = scratch.path().join("log");
-    fs::create_dir(&folder).unwrap();
-    let mut child = shim::child(&folder);
-    child.env("SHIM_LOG", &log);
-    assert!(shim::output(child).status.success());
+    for seed in seeds(1, 1) {
+        let scratch = shim::scratch();
+        let folder = scratch.path().join("disk");
+        let log = scratch.path().join("log");
+        fs::create_dir(&folder).unwrap();
+        let mut child = shim::child(&folder);
+        child.env("SHIM_LOG", &log);
+        assert!(shim::output(child).status.success());
 
-    let events = shim::read_log(&log);
-    let filled = events
-        .iter()
-        .position(|event| matches!(event, Event::Ack(_)));
-    cut_power(&events, filled.unwrap() + 1, |store| {
-        for tenant in TENANTS {
-            assert_eq!(store.space(tenant).unwrap().len().unwrap(), TENANT_PATTERNS);
-        }
-    });
+        let events = shim::read_log(&log);
+        let filled = events
+            .iter()
+            .position(|event| matches!(event, Event::Ack(_)));
+        cut_power(seed, &events, filled.unwrap() + 1, |store| {
+            for tenant in TENANTS {
+                assert_eq!(store.space(tenant).unwrap().len().unwrap(), TENANT_PATTERNS);
+            }
+        });
+    }
 }
 
 #[test]
@@ -156,25 +160,27 @@ fn no_power_cut_during_a_compaction_looks_like_a_missing_file() {
         return store.maintenance().compact().unwrap();
     }
 
-    let scratch = shim::scratch();
-    let folder = scratch.path().join("disk");
-    let log = scratch.path().join("log");
-    fs::create_dir(&folder).unwrap();
-    let mut child = shim::child(&folder);
-    child.env("SHIM_LOG", &log);
-    assert!(shim::output(child).status.success());
+    for seed in seeds(1, 1) {
+        let scratch = shim::scratch();
+        let folder = scratch.path().join("disk");
+        let log = scratch.path().join("log");
+        fs::create_dir(&folder).unwrap();
+        let mut child = shim::child(&folder);
+        child.env("SHIM_LOG", &log);
+        assert!(shim::output(child).status.success());
 
-    let events = shim::read_log(&log);
-    let cuts = crate::support::sample(0..=events.len());
-    let mut random = Random::new(budget("CONSILIENCE_SEED", 1));
-    cut_power_at(&events, &cuts, &mut random, |_| {});
+        let events = shim::read_log(&log);
+        let cuts = crate::support::sample(0..=events.len());
+        let mut random = Random::new(seed);
+        cut_power_at(&events, &cuts, &mut random, |_| {});
+    }
 }
 
 /// Cuts the power at random events from `first` on. Each store that results must have all
 /// acknowledged writes and no damage, and pass `check`.
-fn cut_power(events: &[Event], first: usize, check: impl Fn(&Store)) {
-    let mut random = Random::new(budget("CONSILIENCE_SEED", 1));
-    let cuts = size("CONSILIENCE_KILLS", 8, 40).max(1);
+fn cut_power(seed: u64, events: &[Event], first: usize, check: impl Fn(&Store)) {
+    let mut random = Random::new(seed);
+    let cuts = size(8, 60);
     let mut cuts: Vec<usize> = (0..cuts)
         .map(|_| first + random.below(events.len() + 1 - first))
         .collect();

@@ -15,7 +15,7 @@ use consilience::writer::{IndexSource, SpaceReplica, Writer};
 use consilience::{Observation, Store};
 
 use crate::replication::crdt_laws;
-use crate::support;
+use crate::support::{self, seeds};
 
 fn open(store: &Path) -> Writer {
     let place = IndexSource::Directory {
@@ -53,7 +53,7 @@ fn from_log(store: &Path) -> Writer {
 #[test]
 fn short_lived_and_long_running_processes_can_alternate() {
     let name = SpaceName::new("default").unwrap();
-    for seed in 0..support::size("CONSILIENCE_CASES", 40, 1_000).div_ceil(100) {
+    for seed in seeds(1, 10) {
         let mut random = Random::new(seed);
         let folder = tempfile::tempdir().unwrap();
         let store = folder.path();

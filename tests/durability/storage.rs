@@ -14,7 +14,9 @@ use consilience::storage::{
 };
 
 use crate::replication::crdt_laws::change;
-use crate::support::{budget, copy, episodes, observe, pattern, replica, resume, size, writer};
+use crate::support::{
+    copy, episodes, has_default_seeds, observe, pattern, replica, resume, seeds, size, writer,
+};
 
 /// A store with one space, and the root and version vector that must survive a crash.
 struct Store {
@@ -90,7 +92,7 @@ fn opening_finishes_an_interrupted_merge() {
 #[test]
 fn commits_survive_crashes_and_a_lost_index() {
     let mut forks = 0;
-    for seed in 0..size("CONSILIENCE_CASES", 40, 1_000).div_ceil(20) {
+    for seed in seeds(2, 50) {
         let folder = tempfile::tempdir().unwrap();
         let mut random = Random::new(seed);
         let mut index = CrashingIndex::default();
@@ -163,7 +165,9 @@ fn commits_survive_crashes_and_a_lost_index() {
         );
         forks += store.replica.forks().len();
     }
-    assert!(forks > 0);
+    if has_default_seeds() {
+        assert!(forks > 0);
+    }
 }
 
 #[test]
@@ -317,7 +321,7 @@ fn sled_files_can_be_missing_empty_or_stale() {
     };
 
     // Write 1,000 patterns (16 MB) twice, so that old log files can be deleted.
-    let count = budget("CONSILIENCE_PATTERNS", 1_000);
+    let count = 1_000;
     let write = |store: &mut Store, round: u8| {
         for number in 0..count {
             let embedding = vec![f32::from(round) + 0.5; 4_096];
@@ -457,6 +461,10 @@ fn a_damaged_row_is_reported_and_the_index_rebuilt() {
 /// opens. Others are detected when a row is read, and then the store must be reopened.
 #[test]
 fn a_bit_flip_in_sled_loses_nothing() {
+    seeds(1, 1).for_each(flip_bits_in_sled);
+}
+
+fn flip_bits_in_sled(seed: u64) {
     use consilience::storage::SledIndex;
 
     let folder = tempfile::tempdir().unwrap();
@@ -494,8 +502,8 @@ fn a_bit_flip_in_sled_loses_nothing() {
     let root = store.replica.root().unwrap();
     drop(store);
 
-    let mut random = Random::new(1);
-    for place in 0..size("CONSILIENCE_CASES", 40, 1_000).div_ceil(20) {
+    let mut random = Random::new(seed);
+    for place in 0..size(2, 50) {
         let path = sled_directory(&index).join("db");
         let mut bytes = std::fs::read(&path).unwrap();
         // Most of the file is zeros, so choose a bit in the used part.
@@ -685,7 +693,7 @@ fn all_episodes<S: Storage>(replica: &Replica<S>) -> BTreeSet<EpisodeId> {
 /// interpret the missing data as removals.
 #[test]
 fn a_damaged_log_without_its_index_deletes_nothing_elsewhere() {
-    for seed in 0..size("CONSILIENCE_CASES", 40, 1_000).div_ceil(5) {
+    for seed in seeds(8, 200) {
         let folder = tempfile::tempdir().unwrap();
         let mut random = Random::new(seed);
         let mut store = Store::open(folder.path(), MemoryIndex::default(), 3 * seed + 1);

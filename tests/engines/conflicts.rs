@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use consilience::{Observation, Space, Store};
 use fastrand::Rng;
 
-use crate::support::{cosine, pull, size, tenant};
+use crate::support::{cosine, pull, seeds, tenant};
 
 const MEANINGS: [&str; 2] = ["morning", "coffee"];
 
@@ -98,7 +98,7 @@ fn check(api: Api, conflict: Conflict, second_id: &str, seed: u64) {
 }
 
 fn check_all(api: Api) {
-    for seed in 1..=size("CONSILIENCE_CASES", 8, 200) {
+    for seed in seeds(8, 200) {
         for second_id in ["a", "b"] {
             check(api, Conflict::TwoMeanings, second_id, seed);
             check(api, Conflict::OverlappingEpisodes, second_id, seed);
@@ -119,7 +119,7 @@ fn feeds_show_every_meaning_after_their_next_report() {
 
 #[test]
 fn a_manual_embedding_does_not_hide_the_meaning_that_an_engine_reports() {
-    for seed in 1..=8 {
+    for seed in seeds(8, 8) {
         let random = &mut Rng::with_seed(seed);
         let [manual, reported] = [0, 1].map(|meaning| found("a", meaning, 0..5, random));
         let [here, there] = [(); 2].map(|()| Store::in_memory().unwrap().space("s").unwrap());

@@ -13,7 +13,7 @@ use consilience::model::EPISODES_MAX;
 use consilience::sim::Random;
 use consilience::{Feed, Observation, Space, Store};
 
-use crate::support::{budget, pull, size};
+use crate::support::{pull, seeds};
 
 struct Node {
     store: Store,
@@ -457,8 +457,7 @@ fn simulate(seed: u64) {
 
 #[test]
 fn a_removal_holds_at_all_times_in_random_clusters() {
-    let first_seed = budget("CONSILIENCE_SEED", 1);
-    for seed in first_seed..first_seed + size("CONSILIENCE_HISTORIES", 2, 12) {
+    for seed in seeds(2, 12) {
         simulate(seed);
     }
 }

@@ -8,7 +8,7 @@ use consilience::tombstone::Tombstone;
 use consilience::{CurrentBelief, Feed, Observation, Pattern, Space, Store};
 
 use super::tombstones::sync;
-use crate::support::budget;
+use crate::support::seeds;
 
 const TOPICS: usize = 5;
 const DAYS: usize = 7;
@@ -317,8 +317,7 @@ fn simulate_manual_edits(seed: u64) {
 #[test]
 #[ignore = "slow"]
 fn manual_edits_survive_engine_reports() {
-    let first_seed = budget("CONSILIENCE_SEED", 1);
-    for seed in first_seed..first_seed + budget("CONSILIENCE_HISTORIES", 12) {
+    for seed in seeds(12, 12) {
         simulate_manual_edits(seed);
     }
 }

@@ -6,7 +6,7 @@ use consilience::sim::Random;
 use consilience::tombstone::{Tombstone, space_of};
 use consilience::{EpisodeId, Feed, Observation, Space, Store};
 
-use crate::support::{budget, pull};
+use crate::support::{pull, seeds};
 
 const NODES: usize = 3;
 const BELIEFS: usize = 3;
@@ -413,8 +413,7 @@ fn simulate(seed: u64) {
 #[test]
 #[ignore = "slow"]
 fn removed_patterns_stay_removed_in_random_clusters() {
-    let first_seed = budget("CONSILIENCE_SEED", 1);
-    for seed in first_seed..first_seed + 20 {
+    for seed in seeds(20, 20) {
         simulate(seed);
     }
 }

@@ -7,7 +7,7 @@ use consilience::sim::Random;
 use crdts::{CmRDT, CvRDT};
 
 use crate::support::{
-    copy, describe, episodes, label, observe, pattern, replica, size, text, vector,
+    copy, describe, episodes, label, observe, pattern, replica, seeds, text, vector,
 };
 
 /// Returns a random change to one of three patterns.
@@ -69,7 +69,7 @@ fn merged(into: &Replica<Memory>, others: &[&Replica<Memory>]) -> Replica<Memory
 
 #[test]
 fn merge_is_commutative_associative_and_idempotent() {
-    for seed in 0..size("CONSILIENCE_CASES", 40, 1_000) {
+    for seed in seeds(40, 1_000) {
         let [a, b, c] = &random_replicas(seed);
         let all = merged(a, &[b, c]);
         assert_eq!(
@@ -92,7 +92,7 @@ fn merge_is_commutative_associative_and_idempotent() {
 
 #[test]
 fn events_converge_in_any_causal_order() {
-    for seed in 0..size("CONSILIENCE_CASES", 40, 1_000) {
+    for seed in seeds(40, 1_000) {
         let mut random = Random::new(seed);
         let mut events = Vec::<Event>::new();
         let mut writers = [1, 2, 3].map(|id| replica(1000 * seed + id));

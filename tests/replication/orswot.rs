@@ -12,7 +12,7 @@ use consilience::sim::Random;
 use crdts::orswot::Op;
 use crdts::{CmRDT, CvRDT, Orswot};
 
-use crate::support::{budget, copy, episodes, pattern, replica, size};
+use crate::support::{copy, episodes, pattern, replica, seeds};
 
 // Few ids, so that concurrent writes often conflict.
 const PATTERNS: [&str; 2] = ["p", "q"];
@@ -211,8 +211,7 @@ fn replay_shuffled(history: &[Write], random: &mut Random) -> Result<(), String>
 }
 
 fn assert_agreement(merge_percent: u64) {
-    let first = budget("CONSILIENCE_SEED", 1);
-    for seed in first..first + size("CONSILIENCE_HISTORIES", 10, 300) {
+    for seed in seeds(10, 300) {
         assert_eq!(run(seed, merge_percent), Ok(()), "seed {seed}");
     }
 }

@@ -16,7 +16,7 @@ use consilience::replica::{
 use consilience::sim::Random;
 
 use crate::support::{
-    assert_golden, budget, describe, episodes, label, metadata, observe, pattern, replica, text,
+    assert_golden, describe, episodes, label, metadata, observe, pattern, replica, seeds, text,
     vector,
 };
 
@@ -327,14 +327,18 @@ fn a_version_mismatch_is_reported() {
 
 #[test]
 fn corrupt_messages_are_handled_safely() {
-    let mut random = Random::new(budget("CONSILIENCE_SEED", 1));
+    seeds(1, 1).for_each(decode_corrupt_messages);
+}
+
+fn decode_corrupt_messages(seed: u64) {
+    let mut random = Random::new(seed);
     let good: Vec<Vec<u8>> = requests()
         .iter()
         .flat_map(frames)
         .chain(responses().iter().flat_map(frames))
         .collect();
     let mut refused = 0;
-    for _ in 0..budget("CONSILIENCE_CASES", 1_000) * 20 {
+    for _ in 0..20_000 {
         let mut frame = good[random.below(good.len())].clone();
         for _ in 0..=random.below(3) {
             let offset = random.below(frame.len());

@@ -6,7 +6,7 @@ use consilience::sim::Random;
 use consilience::{Filter, Observation, Pattern, QueryBuilder, Space, Store};
 use serde_json::{Value, json};
 
-use crate::support::{budget, cosine};
+use crate::support::{cosine, seeds};
 
 /// Includes values that differ, but have the same key in the index.
 fn scalar(random: &mut Random) -> Value {
@@ -81,7 +81,10 @@ fn patterns(query: &QueryBuilder) -> Vec<Pattern> {
 #[test]
 #[ignore = "slow"]
 fn filtered_queries_equal_a_brute_force_search() {
-    let seed = budget("CONSILIENCE_SEED", 1);
+    seeds(1, 1).for_each(check_random_filters);
+}
+
+fn check_random_filters(seed: u64) {
     let mut random = Random::new(seed);
     let directory = tempfile::tempdir().unwrap();
     // The later rounds have part of the index in its file, and stale documents.

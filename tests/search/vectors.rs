@@ -6,7 +6,7 @@ use consilience::sim::Random;
 use consilience::{Filter, Observation, Space, Store};
 use serde_json::json;
 
-use crate::support::{budget, cosine};
+use crate::support::{cosine, seeds};
 
 /// Enough rows for a search to use its 4-bit pass, also with a filter that selects half of them.
 const ROWS: usize = 3_000;
@@ -143,8 +143,7 @@ fn check(space: &Space, model: &mut Model, expected: &Expected, context: &str) {
 #[ignore = "slow"]
 fn results_equal_a_brute_force_search_on_narrow_spread_duplicated_and_drifting_vectors() {
     use Distribution::{Drifting, Duplicated, Narrow, Spread};
-    let first = budget("CONSILIENCE_SEED", 1);
-    for seed in first..first + budget("CONSILIENCE_RUNS", 1) {
+    for seed in seeds(1, 1) {
         for distribution in [Spread, Narrow, Duplicated, Drifting] {
             let context = format!("{distribution:?}, CONSILIENCE_SEED={seed}");
             let directory = tempfile::tempdir().unwrap();

@@ -1,12 +1,9 @@
 //! Deterministic simulation of whole clusters with fault injection.
-//!
-//! `CONSILIENCE_CLUSTERS` sets the number of clusters, and `CONSILIENCE_SEED` the first seed.
-
-use std::thread;
 
 use consilience::sim::{Failure, Plan, Stored, Totals, run, run_on, shrink, spread};
 
-use crate::support::{budget, size};
+use super::run_all;
+use crate::support::{has_default_seeds, seeds};
 
 /// Events that a long run must exercise at least 1,000 times each.
 const FAULTS: [&str; 20] = [
@@ -34,39 +31,20 @@ const FAULTS: [&str; 20] = [
 
 type Run = fn(&Plan) -> Result<Totals, Failure>;
 
-/// Runs the plans for `clusters` seeds in parallel, and prints how often each event occurred.
-fn assert_all_pass(name: &str, clusters: u64, plan: fn(u64) -> Plan, run: Run) -> Totals {
-    let first = budget("CONSILIENCE_SEED", 1);
-    let threads = thread::available_parallelism().map_or(1, usize::from);
-    let run_shard = |thread: usize| {
-        let mut totals = Totals::default();
-        for seed in (first..first + clusters).skip(thread).step_by(threads) {
-            match run(&plan(seed)) {
-                Ok(new) => totals.add(&new),
-                Err(failure) => return Err((seed, failure)),
-            }
-        }
-        Ok(totals)
-    };
-
-    let mut totals = Totals::default();
-    thread::scope(|scope| {
-        let workers: Vec<_> = (0..threads)
-            .map(|index| scope.spawn(move || run_shard(index)))
-            .collect();
-        for worker in workers {
-            match worker.join().unwrap() {
-                Ok(new) => totals.add(&new),
-                Err((seed, failure)) => panic!("{}", explain(name, &plan(seed), &failure, run)),
-            }
-        }
+/// Runs the plan of each seed, and prints how often each event occurred.
+fn assert_all_pass(
+    name: &str,
+    seeds: impl Iterator<Item = u64> + Send,
+    plan: fn(u64) -> Plan,
+    run: Run,
+) -> Totals {
+    let totals = run_all(seeds, |seed| {
+        let plan = plan(seed);
+        run(&plan).unwrap_or_else(|failure| panic!("{}", explain(name, &plan, &failure, run)))
     });
 
     let hours = totals.time / 3_600_000;
-    println!(
-        "{} {name} clusters, {hours} cluster-hours, seeds from {first}",
-        totals.clusters
-    );
+    println!("{} {name} clusters, {hours} cluster-hours", totals.clusters);
     for (event, count) in &totals.counts {
         println!("{count:>9}  {event}");
     }
@@ -77,7 +55,7 @@ fn assert_all_pass(name: &str, clusters: u64, plan: fn(u64) -> Plan, run: Run) -
 fn explain(name: &str, plan: &Plan, failure: &Failure, run: Run) -> String {
     let seed = plan.seed;
     let mut text = format!(
-        "seed {seed}: {failure}\nrepeat it with: CONSILIENCE_SEED={seed} CONSILIENCE_CLUSTERS=1 \
+        "seed {seed}: {failure}\nrepeat it with: CONSILIENCE_SEED={seed} CONSILIENCE_HISTORIES=1 \
          cargo test --test main {name}_clusters\n"
     );
     if let Some((plan, failure)) = shrink(plan, |plan| run(plan).err()) {
@@ -94,9 +72,8 @@ fn explain(name: &str, plan: &Plan, failure: &Failure, run: Run) -> String {
 
 #[test]
 fn random_clusters_agree_with_the_oracle() {
-    let clusters = size("CONSILIENCE_CLUSTERS", 10, 500);
-    let totals = assert_all_pass("random", clusters, Plan::random, run);
-    if clusters >= 10_000 {
+    let totals = assert_all_pass("random", seeds(10, 500), Plan::random, run);
+    if totals.clusters >= 10_000 {
         for fault in FAULTS {
             let count = totals.counts.get(fault).copied().unwrap_or_default();
             assert!(count >= 1_000, "{fault} occurred only {count} times");
@@ -110,12 +87,7 @@ fn random_clusters_agree_with_the_oracle() {
 
 #[test]
 fn manual_clusters_agree_with_the_oracle() {
-    assert_all_pass(
-        "manual",
-        size("CONSILIENCE_CLUSTERS", 10, 500),
-        Plan::manual,
-        run,
-    );
+    assert_all_pass("manual", seeds(10, 500), Plan::manual, run);
 }
 
 #[test]
@@ -126,13 +98,16 @@ fn clones_that_write_the_same_event_agree_with_the_oracle() {
 /// Runs on the real log and index, with torn writes and full disks.
 #[test]
 fn stored_clusters_agree_with_the_oracle() {
-    let clusters = size("CONSILIENCE_CLUSTERS", 30, 500).div_ceil(10);
-    // With some seeds, a few clusters never fill a disk.
-    let has_filled_a_disk = [1, 4, 16].into_iter().any(|factor| {
-        let totals = assert_all_pass("stored", factor * clusters, Plan::random, run_on::<Stored>);
-        totals.counts.contains_key("writes to a full disk")
-    });
-    assert!(has_filled_a_disk);
+    let has_filled_a_disk = |totals: Totals| totals.counts.contains_key("writes to a full disk");
+    let totals = assert_all_pass("stored", seeds(3, 50), Plan::random, run_on::<Stored>);
+    if totals.clusters >= 1_000 {
+        assert!(has_filled_a_disk(totals));
+    } else if has_default_seeds() {
+        // A few clusters may never fill a disk.
+        let mut more = (totals.clusters + 1..=16 * totals.clusters)
+            .map(|seed| run_on::<Stored>(&Plan::random(seed)).unwrap());
+        assert!(has_filled_a_disk(totals) || more.any(has_filled_a_disk));
+    }
 }
 
 #[test]
@@ -148,13 +123,24 @@ fn the_same_seed_gives_the_same_run() {
 /// cluster sizes.
 #[test]
 fn changes_spread_in_logarithmic_time() {
-    let runs = size("CONSILIENCE_RUNS", 2, 100);
+    let clusters = [(10, 0), (100, 0), (100, 20), (1_000, 0)];
+    let mut samples = clusters.map(|_| Vec::new());
+    for seed in seeds(2, 100) {
+        for ((nodes, failing), rounds) in clusters.into_iter().zip(&mut samples) {
+            if nodes <= 100 {
+                rounds.push(spread::rounds(nodes, failing, seed));
+            } else if seed % 10 == 1 {
+                rounds.push(spread::rounds(nodes, failing, seed / 10));
+            }
+        }
+    }
+
     println!("| nodes | pulls that fail | rounds, mean | 99 % |\n|---:|---:|---:|---:|");
-    for (nodes, failing) in [(10, 0), (100, 0), (100, 20), (1_000, 0)] {
-        let runs = if nodes > 100 { runs.div_ceil(10) } else { runs };
-        let mut rounds: Vec<u32> = (0..runs)
-            .map(|seed| spread::rounds(nodes, failing, seed))
-            .collect();
+    for ((nodes, failing), mut rounds) in clusters.into_iter().zip(samples) {
+        // In a small sample, the percentile is an outlier.
+        if rounds.len() < 300 && !has_default_seeds() {
+            continue;
+        }
         rounds.sort_unstable();
         let p99 = rounds[rounds.len() * 99 / 100];
         let sum: u32 = rounds.iter().sum();

@@ -1,13 +1,10 @@
 //! Simulates erasures in random histories: see `src/sim/erasure.rs`.
-//!
-//! `CONSILIENCE_HISTORIES` sets the number of histories, and `CONSILIENCE_SEED` the first seed.
-
-use std::thread;
 
 use consilience::replica::{Rule, without};
-use consilience::sim::{Totals, erasure};
+use consilience::sim::erasure;
 
-use crate::support::{budget, size};
+use super::run_all;
+use crate::support::seeds;
 
 /// What must occur at least once in every twenty histories.
 const EVENTS: [&str; 8] = [
@@ -23,25 +20,10 @@ const EVENTS: [&str; 8] = [
 
 #[test]
 fn erased_markers_stay_erased_in_random_histories() {
-    let first = budget("CONSILIENCE_SEED", 1);
-    let histories = size("CONSILIENCE_HISTORIES", 10, 300);
-    let threads = thread::available_parallelism().map_or(1, usize::from);
-    let run_shard = |shard: usize| {
-        let mut totals = Totals::default();
-        for seed in (first..first + histories).skip(shard).step_by(threads) {
-            totals.add(&erasure::run(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}")));
-        }
-        totals
-    };
-
-    let mut totals = Totals::default();
-    thread::scope(|scope| {
-        let workers: Vec<_> = (0..threads)
-            .map(|shard| scope.spawn(move || run_shard(shard)))
-            .collect();
-        for worker in workers {
-            totals.add(&worker.join().unwrap());
-        }
+    let mut histories = 0;
+    let counted = seeds(10, 300).inspect(|_| histories += 1);
+    let totals = run_all(counted, |seed| {
+        erasure::run(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"))
     });
 
     println!("{histories} histories: {:#?}", totals.counts);

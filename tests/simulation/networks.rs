@@ -1,16 +1,13 @@
 //! Runs the network state machine in simulated clusters, under random commands and faults.
 //!
-//! `CONSILIENCE_NETWORKS` sets the number of small clusters, and `CONSILIENCE_NETWORK_SEED` the
-//! first seed. That is separate from `CONSILIENCE_SEED`, which CI varies: dialing and the overlay
-//! are randomized, so a rare history may exceed a time bound without any bug.
-//! `CONSILIENCE_REBALANCINGS` sets the number of clusters in which spaces move, and
-//! `CONSILIENCE_PLACEMENT_NODES` their size.
+//! Dialing and the overlay are randomized, so a rare history may exceed a time bound without any
+//! bug. `CONSILIENCE_NODES` sets the size of the clusters in which spaces move.
 
 use consilience::net::proto::Safeguard;
 use consilience::sim::Totals;
 use consilience::sim::network::{PlantedBug, Rebalancing, Report, Scenario};
 
-use crate::support::{budget, size};
+use crate::support::{has_default_seeds, seeds, variable};
 
 /// Events that the histories must exercise.
 const EXERCISED: [&str; 20] = [
@@ -55,35 +52,21 @@ fn large(seed: u64) -> Scenario {
     }
 }
 
-fn networks() -> u64 {
-    size("CONSILIENCE_NETWORKS", 4, 20)
-}
-
-/// Runs `count` histories, and reports all that fail. If `CONSILIENCE_TRACE` is 1, also prints
-/// their traces.
-fn assert_all_pass(count: u64, scenario: fn(u64) -> Scenario) -> Totals {
-    let first = budget("CONSILIENCE_NETWORK_SEED", 1);
+/// Runs the history of each seed. If `CONSILIENCE_TRACE` is 1, prints the trace of a failure.
+fn assert_all_pass(seeds: impl Iterator<Item = u64>, scenario: fn(u64) -> Scenario) -> Totals {
     let mut totals = Totals::default();
-    let mut failures = Vec::new();
-    for seed in first..first + count {
+    for seed in seeds {
         match scenario(seed).run() {
             Ok(new) => totals.add(&new),
             Err(failure) => {
-                if budget("CONSILIENCE_TRACE", 0) == 1 {
+                if variable("CONSILIENCE_TRACE") == Some(1) {
                     println!("{}", scenario(seed).trace().join("\n"));
                 }
-                println!("seed {seed}: {failure}");
-                failures.push(seed);
+                panic!("seed {seed}: {failure}\nCONSILIENCE_TRACE=1 prints the trace");
             }
         }
     }
 
-    assert!(
-        failures.is_empty(),
-        "seeds {failures:?} failed; repeat one with: CONSILIENCE_NETWORK_SEED={} \
-         CONSILIENCE_NETWORKS=1 CONSILIENCE_TRACE=1",
-        failures[0]
-    );
     println!("{totals:#?}");
     totals
 }
@@ -108,13 +91,13 @@ fn assert_is_needed(safeguard: Safeguard, symptom: &str) {
 
 #[test]
 fn small_clusters_keep_their_promises_and_converge() {
-    assert_all_pass(networks(), small);
+    assert_all_pass(seeds(4, 20), small);
 }
 
 #[test]
 #[ignore = "slow"]
 fn large_clusters_keep_their_promises_and_converge() {
-    assert_all_pass(networks().div_ceil(20), large);
+    assert_all_pass(seeds(1, 1), large);
 }
 
 /// In this history, a node behind a firewall dials a stale address of one clone, and reaches the
@@ -140,11 +123,12 @@ fn histories_exercise_every_fault() {
 #[test]
 #[ignore = "slow"]
 fn the_same_seed_gives_the_same_run() {
-    let seed = budget("CONSILIENCE_SEED", 1);
-    for scenario in [small(seed), large(seed)] {
-        let trace = scenario.trace();
-        assert!(trace.len() > 100, "{trace:?}");
-        assert!(trace == scenario.trace(), "{scenario:?}");
+    for seed in seeds(1, 1) {
+        for scenario in [small(seed), large(seed)] {
+            let trace = scenario.trace();
+            assert!(trace.len() > 100, "{trace:?}");
+            assert!(trace == scenario.trace(), "{scenario:?}");
+        }
     }
 }
 
@@ -173,7 +157,7 @@ fn without_probing_clones_keep_the_same_ids() {
 /// A cluster of 30 to 60 nodes with 10 spaces per node. In every third one, two more nodes
 /// replicate everything.
 fn rebalancing(seed: u64) -> Rebalancing {
-    let nodes = budget("CONSILIENCE_PLACEMENT_NODES", 30 + seed % 3 * 15);
+    let nodes = variable("CONSILIENCE_NODES").unwrap_or(30 + seed % 3 * 15);
     // Nodes that replicate everything make a large cluster slow to simulate.
     let has_full_nodes = seed.is_multiple_of(3) && nodes <= 50;
     Rebalancing {
@@ -207,7 +191,7 @@ fn small_rebalancing(seed: u64) -> Rebalancing {
 /// Runs a history that must pass, and prints its statistics.
 fn assert_rebalances(scenario: Rebalancing) -> Report {
     let report = scenario.run().unwrap_or_else(|failure| {
-        if budget("CONSILIENCE_TRACE", 0) == 1 {
+        if variable("CONSILIENCE_TRACE") == Some(1) {
             println!("{}", scenario.trace().join("\n"));
         }
         panic!("{scenario:?}: {failure}");
@@ -247,24 +231,28 @@ fn assert_is_noticed(bug: PlantedBug, scenario: fn(u64) -> Rebalancing, symptom:
 
 #[test]
 fn spaces_move_in_a_small_cluster_without_losing_a_write() {
-    assert_rebalances(Rebalancing {
-        spaces_per_node: 2,
-        ..small_rebalancing(budget("CONSILIENCE_NETWORK_SEED", 1))
-    });
+    for seed in seeds(1, 1) {
+        assert_rebalances(Rebalancing {
+            spaces_per_node: 2,
+            ..small_rebalancing(seed)
+        });
+    }
 }
 
 #[test]
 #[ignore = "slow"]
 fn spaces_move_between_nodes_without_losing_a_write() {
-    let first = budget("CONSILIENCE_NETWORK_SEED", 1);
     let mut totals = Totals::default();
-    for seed in first..first + budget("CONSILIENCE_REBALANCINGS", 3) {
+    for seed in seeds(3, 3) {
         let report = assert_rebalances(rebalancing(seed));
         let refused = report.totals.counts.get("connections over the limit");
         assert_eq!(refused, None, "seed {seed}");
         totals.add(&report.totals);
     }
 
+    if !has_default_seeds() {
+        return;
+    }
     for event in [
         "dropped spaces taken again",
         "handoffs refused: behind",
@@ -282,13 +270,17 @@ fn spaces_move_between_nodes_without_losing_a_write() {
 #[test]
 #[ignore = "slow"]
 fn a_node_with_more_partners_than_links_syncs_with_all_of_them() {
-    let report = assert_rebalances(Rebalancing {
-        nodes: 125,
-        spaces_per_node: 1,
-        full_nodes: 1,
-        ..sparse_rebalancing(budget("CONSILIENCE_NETWORK_SEED", 1))
-    });
-    assert!(report.highest_degree > 104, "the link budget was not used");
+    for seed in seeds(1, 1) {
+        let report = assert_rebalances(Rebalancing {
+            nodes: 125,
+            spaces_per_node: 1,
+            full_nodes: 1,
+            ..sparse_rebalancing(seed)
+        });
+        if has_default_seeds() {
+            assert!(report.highest_degree > 104, "the link budget was not used");
+        }
+    }
 }
 
 #[test]

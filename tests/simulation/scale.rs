@@ -3,7 +3,7 @@
 use consilience::sim::Random;
 use consilience::sim::crowd::{Crowd, Layout, Schedule, Sent};
 
-use crate::support::{budget, size};
+use crate::support::{seeds, size, variable};
 
 const MINUTE: u64 = 60;
 /// The percentage of nodes that leave per hour. The same number join.
@@ -21,20 +21,18 @@ const ZONES: Layout = Layout {
 /// Nodes hold data only in clusters of up to 1,000.
 #[test]
 fn a_change_reaches_all_nodes_of_a_large_cluster_in_few_rounds() {
-    let nodes = usize::try_from(size("CONSILIENCE_NODES", 100, 1_000)).unwrap();
-    let time = MINUTE * budget("CONSILIENCE_MINUTES", 1);
+    seeds(1, 1).for_each(spread_changes);
+}
+
+fn spread_changes(seed: u64) {
+    let nodes = usize::try_from(variable("CONSILIENCE_NODES").unwrap_or(size(100, 1_000))).unwrap();
+    let time = MINUTE * variable("CONSILIENCE_MINUTES").unwrap_or(1);
     println!(
         "| nodes | zones | rounds | bytes of a change | bytes/s | between zones | age, median | 99 % |"
     );
     println!("|---:|---:|---:|---:|---:|---:|---:|---:|");
     for (zones, layout) in [(1, Layout::default()), (3, ZONES)] {
-        let mut crowd = Crowd::new(
-            nodes,
-            layout,
-            nodes <= 1_000,
-            LOSS_PERCENT,
-            budget("CONSILIENCE_SEED", 1),
-        );
+        let mut crowd = Crowd::new(nodes, layout, nodes <= 1_000, LOSS_PERCENT, seed);
         crowd.advance(MINUTE, 0);
         crowd.sent = Sent::default();
         crowd.advance(time, CHURN_PERCENT);
@@ -66,12 +64,11 @@ fn a_change_reaches_all_nodes_of_a_large_cluster_in_few_rounds() {
     }
 }
 
-/// `CONSILIENCE_NODES` sets the number of nodes, and `CONSILIENCE_RUNS` the number of seeds.
+/// `CONSILIENCE_NODES` sets the number of nodes.
 #[test]
 #[ignore = "slow"]
 fn following_changes_converges_faster_than_picking_the_neighbor_that_lags() {
-    let nodes = u32::try_from(budget("CONSILIENCE_NODES", 100)).unwrap();
-    let runs = u32::try_from(budget("CONSILIENCE_RUNS", 3)).unwrap();
+    let nodes = u32::try_from(variable("CONSILIENCE_NODES").unwrap_or(100)).unwrap();
     let schedules = [(true, 0), (true, 20), (false, 0), (false, 20)].map(
         |(follows_changes, lagging_percent)| Schedule {
             follows_changes,
@@ -79,19 +76,26 @@ fn following_changes_converges_faster_than_picking_the_neighbor_that_lags() {
         },
     );
 
-    let mut means = [(0.0, 0.0); 4];
-    for seed in 1..=runs {
-        let mut crowd = Crowd::new(nodes as usize, ZONES, false, LOSS_PERCENT, seed.into());
+    let mut sums = [(0.0, 0.0); 4];
+    let mut runs = 0;
+    for seed in seeds(3, 3) {
+        runs += 1;
+        let mut crowd = Crowd::new(nodes as usize, ZONES, false, LOSS_PERCENT, seed);
         crowd.advance(MINUTE, 0);
-        for ((rounds, syncs), cost) in means.iter_mut().zip(crowd.compare_schedules(&schedules)) {
-            *rounds += f64::from(cost.rounds) / f64::from(runs);
-            *syncs += f64::from(cost.syncs) / f64::from(runs * nodes);
+        for ((rounds, syncs), cost) in sums.iter_mut().zip(crowd.compare_schedules(&schedules)) {
+            *rounds += f64::from(cost.rounds);
+            *syncs += f64::from(cost.syncs) / f64::from(nodes);
         }
     }
+
+    let means = sums.map(|(rounds, syncs)| (rounds / f64::from(runs), syncs / f64::from(runs)));
     for (schedule, (rounds, syncs)) in schedules.iter().zip(means) {
         println!("{schedule:?}: {rounds:.1} rounds, {syncs:.1} syncs per node");
     }
-    assert!(means[0].0 < means[3].0);
+    // The claim is about means, which a single history can contradict.
+    if runs >= 3 {
+        assert!(means[0].0 < means[3].0);
+    }
 }
 
 /// Ranks a node by its key. Nodes with the lowest rank fail first.
@@ -236,8 +240,8 @@ fn connections_are_stable_in_any_cluster() {
         ),
     ];
 
-    for (name, nodes, layout) in layouts {
-        for seed in 1..=2 {
+    for seed in seeds(2, 2) {
+        for (name, nodes, layout) in layouts {
             let mut crowd = Crowd::new(nodes, layout, false, LOSS_PERCENT, seed);
             crowd.advance(5 * MINUTE, 0);
             crowd.sent = Sent::default();

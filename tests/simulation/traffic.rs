@@ -5,31 +5,19 @@ use std::time::Duration;
 use consilience::net::proto::Safeguard;
 use consilience::sim::network::{Cost, Scenario, Workload};
 
-use crate::support::size;
+use crate::support::{seeds, size};
 
 const DOWNLOAD: Duration = Duration::from_secs(60);
 
-fn costs(
-    nodes: usize,
-    disabled: Option<Safeguard>,
-    workload: Workload,
-) -> impl Iterator<Item = Cost> {
-    let seeds = match workload {
-        // Each run has to create its spaces first.
-        Workload::Tenants { .. } => size("CONSILIENCE_WORKLOADS", 1, 10),
-        _ => size("CONSILIENCE_WORKLOADS", 2, 40),
+fn measure(seed: u64, nodes: usize, disabled: Option<Safeguard>, workload: Workload) -> Cost {
+    let scenario = Scenario {
+        seed,
+        nodes,
+        disabled,
     };
-    (0..seeds).map(move |seed| {
-        let cost = Scenario {
-            seed,
-            nodes,
-            disabled,
-        }
-        .measure(workload)
-        .unwrap();
-        println!("seed {seed}: {cost:?}");
-        cost
-    })
+    let cost = scenario.measure(workload).unwrap();
+    println!("seed {seed}: {cost:?}");
+    cost
 }
 
 fn duplicate_percent(cost: Cost) -> u64 {
@@ -45,35 +33,40 @@ fn long_sync(slow_peers: usize) -> Workload {
 
 #[test]
 fn a_full_mesh_delivers_a_write_about_once() {
-    for cost in costs(6, None, Workload::SteadyWrites) {
+    for seed in seeds(2, 40) {
+        let cost = measure(seed, 6, None, Workload::SteadyWrites);
         assert!(duplicate_percent(cost) <= 25 && cost.time <= Duration::from_secs(1));
     }
 }
 
 #[test]
 fn a_write_gets_around_a_silent_link_within_six_seconds() {
-    for cost in costs(3, None, Workload::SilentLink) {
+    for seed in seeds(2, 40) {
+        let cost = measure(seed, 3, None, Workload::SilentLink);
         assert!(cost.time <= Duration::from_secs(6));
     }
 }
 
 #[test]
 fn a_long_pull_is_not_repeated() {
-    for cost in costs(7, None, long_sync(0)) {
+    for seed in seeds(2, 40) {
+        let cost = measure(seed, 7, None, long_sync(0));
         assert!(duplicate_percent(cost) <= 2 && cost.time <= DOWNLOAD * 21 / 20);
     }
 }
 
 #[test]
 fn without_preemption_a_long_pull_is_repeated() {
-    for cost in costs(7, Some(Safeguard::PreemptPulls), long_sync(0)) {
+    for seed in 0..size(2, 40) {
+        let cost = measure(seed, 7, Some(Safeguard::PreemptPulls), long_sync(0));
         assert!(duplicate_percent(cost) >= 100);
     }
 }
 
 #[test]
 fn a_slow_peer_costs_a_long_sync_one_full_turn_and_a_short_one() {
-    for cost in costs(3, None, long_sync(1)) {
+    for seed in seeds(2, 40) {
+        let cost = measure(seed, 3, None, long_sync(1));
         assert!(duplicate_percent(cost) <= 2 && cost.time <= DOWNLOAD + Duration::from_secs(20));
     }
 }
@@ -87,9 +80,9 @@ fn tenants(spaces: usize, active: usize, selective_nodes: usize) -> Workload {
 }
 
 fn assert_traffic_at_most_doubles(nodes: usize, spaces: usize, active: usize) {
-    let one = costs(nodes, None, tenants(spaces, 1, 0));
-    let many = costs(nodes, None, tenants(spaces, active, 0));
-    for (one, many) in one.zip(many) {
+    for seed in seeds(1, 10) {
+        let one = measure(seed, nodes, None, tenants(spaces, 1, 0));
+        let many = measure(seed, nodes, None, tenants(spaces, active, 0));
         assert!(many.wire_bytes <= 2 * one.wire_bytes);
         assert!(many.time <= Duration::from_millis(200));
     }
@@ -109,7 +102,8 @@ fn spreading_writes_over_hundreds_of_spaces_at_most_doubles_the_traffic() {
 #[test]
 #[ignore = "slow"]
 fn a_write_reaches_a_node_without_its_topic_within_a_second() {
-    for cost in costs(4, None, tenants(300, 20, 1)) {
+    for seed in seeds(1, 10) {
+        let cost = measure(seed, 4, None, tenants(300, 20, 1));
         assert!(cost.time <= Duration::from_secs(1));
     }
 }

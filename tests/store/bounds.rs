@@ -1,8 +1,5 @@
 //! The bounds on the size of the log, checked with the real writer thread on a disk with small
 //! files.
-//!
-//! `CONSILIENCE_LOG_HISTORIES` sets the number of random histories, and `CONSILIENCE_SEED` the
-//! first.
 
 mod disk;
 mod whole_store;
@@ -20,7 +17,7 @@ use consilience::sim::Random;
 use consilience::writer::{SpaceReplica, Writer};
 
 use self::disk::{FILE, SmallDisk};
-use crate::support::{self, ask, budget, pattern};
+use crate::support::{self, ask, pattern, seeds};
 
 const SPACES: [&str; 3] = ["a", "b", "c"];
 
@@ -142,9 +139,7 @@ fn nearly_due() -> Node {
 
 #[test]
 fn the_log_stays_within_its_bound_in_random_histories() {
-    let first = budget("CONSILIENCE_SEED", 1);
-    for seed in first..first + support::size("CONSILIENCE_LOG_HISTORIES", 2, 40) {
-        println!("to repeat: CONSILIENCE_SEED={seed}");
+    for seed in seeds(2, 40) {
         let mut random = Random::new(seed);
         let mut node = Node::open(SmallDisk::default());
         let mut peer = support::replica_of(SPACES[0], 2);

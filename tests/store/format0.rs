@@ -16,7 +16,7 @@ use consilience::{ErrorKind, Maintenance, Observation, Pattern, Store};
 use serde_json::{Value, json};
 
 use crate::support::mount::Mount;
-use crate::support::{budget, child, pull};
+use crate::support::{child, has_default_seeds, pull, seeds, size};
 
 /// The replica id of store `a`, as dumped by the old version.
 const REPLICA: &str = "1f111f3a0e161b01";
@@ -447,10 +447,18 @@ fn a_killed_migration_restarts_or_resumes() {
         return drop(Store::open(path).unwrap());
     }
 
-    let mut random = Random::new(budget("CONSILIENCE_SEED", 1));
+    let interrupted: u64 = seeds(1, 1).map(kill_migrations).sum();
+    if has_default_seeds() {
+        assert!(interrupted > 0, "no migration was interrupted");
+    }
+}
+
+/// Kills processes that open an old store. Returns how many of them were migrating it.
+fn kill_migrations(seed: u64) -> u64 {
+    let mut random = Random::new(seed);
     let folder = unpack();
     let mut interrupted = 0;
-    for kill in 0..budget("CONSILIENCE_KILLS", 20) {
+    for kill in 0..size(20, 60) {
         let path = folder.path().join("a");
         let mut process = child::command(&path)
             .stdout(Stdio::null())
@@ -472,8 +480,8 @@ fn a_killed_migration_restarts_or_resumes() {
         }
     }
 
-    assert!(interrupted > 0, "no migration was interrupted");
     check(folder.path(), "a", "at the end");
+    interrupted
 }
 
 #[test]

@@ -10,7 +10,7 @@ use consilience::storage::{Batch, Index, MemoryIndex, TemporaryFiles, Visit, is_
 use consilience::writer::Writer;
 use consilience::{Observation, Store};
 
-use crate::support::{self, pattern};
+use crate::support::{self, pattern, seeds, size};
 
 fn cite(
     writer: &Writer,
@@ -145,11 +145,7 @@ fn a_crash_after_any_row_restores_a_large_pattern() {
         (root, writer.get(&space, &pattern("large")).unwrap())
     };
     let expected = state(&writer);
-    for rows in (0..index.unsynced().len()).step_by(
-        support::size("CONSILIENCE_STRIDE", 7, 1)
-            .try_into()
-            .unwrap(),
-    ) {
+    for rows in (0..index.unsynced().len()).step_by(size(7, 1)) {
         let recovered = support::writer(files.copy(), index.after_crash(rows));
         assert_eq!(state(&recovered), expected, "after {rows} rows");
     }
@@ -211,8 +207,7 @@ fn short_and_long_processes_take_turns_with_a_large_pattern() {
 
 #[test]
 fn a_snapshot_of_a_growing_belief_equals_a_fresh_read() {
-    let first = support::budget("CONSILIENCE_SEED", 1);
-    for seed in first..first + support::size("CONSILIENCE_CASES", 3, 100) {
+    for seed in seeds(3, 100) {
         let mut random = Random::new(seed);
         let store = Store::in_memory().unwrap();
         let space = store.space("s").unwrap();

@@ -10,7 +10,7 @@ use consilience::writer::{SpaceReplica, Writer};
 use consilience::{ErrorKind, ErrorReason};
 
 use crate::replication::crdt_laws;
-use crate::support::{self};
+use crate::support::{self, seeds};
 
 /// A full disk fails only writes, and they succeed again once space is freed.
 #[test]
@@ -63,7 +63,7 @@ fn a_full_disk_only_refuses_writes() {
 #[test]
 fn all_spaces_survive_crashes() {
     let names = ["a", "b", "c"].map(|name| SpaceName::new(name).unwrap());
-    for seed in 0..support::size("CONSILIENCE_CASES", 100, 1_000).div_ceil(20) {
+    for seed in seeds(5, 50) {
         let mut random = Random::new(seed);
         let files = TemporaryFiles::default();
         let mut index = CrashingIndex::default();
@@ -133,6 +133,10 @@ fn all_spaces_survive_crashes() {
 /// A store that has rejected batches ends up like one that never saw them.
 #[test]
 fn a_rejected_batch_leaves_no_trace() {
+    seeds(1, 1).for_each(reject_batches);
+}
+
+fn reject_batches(seed: u64) {
     let name = SpaceName::new("s").unwrap();
     let files = TemporaryFiles::default();
     let writer = support::writer(files.clone(), MemoryIndex::default());
@@ -150,7 +154,7 @@ fn a_rejected_batch_leaves_no_trace() {
     };
     let too_large = cite("too large", 0..model::EPISODES_MAX + 1);
 
-    let mut random = Random::new(support::budget("CONSILIENCE_SEED", 1));
+    let mut random = Random::new(seed);
     for round in 0..8 {
         let mut changes: Vec<_> = (0..5).map(|_| crdt_laws::change(&mut random)).collect();
         // This pattern is large, and changed in place.

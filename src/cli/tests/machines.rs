@@ -241,16 +241,11 @@ fn readme_commands() -> Vec<Vec<String>> {
     blocks.map(commands).collect()
 }
 
-/// `CONSILIENCE_RUNS` sets the number of runs.
 #[test]
 #[ignore = "needs root and iproute2"]
 fn two_machines_follow_the_readme_and_reconnect() {
-    let runs = env::var("CONSILIENCE_RUNS").map_or(1, |runs| runs.parse().unwrap());
-    for run in 1..=runs {
-        let (_networks, mut machines) = machines(2);
-        println!("run {run}");
-        follow_the_readme(&mut machines);
-    }
+    let (_networks, mut machines) = machines(2);
+    follow_the_readme(&mut machines);
 }
 
 fn follow_the_readme(machines: &mut [Machine]) {

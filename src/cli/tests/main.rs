@@ -20,6 +20,8 @@ mod patterns;
 mod remotes;
 #[path = "../../../tests/support/samples.rs"]
 mod samples;
+#[path = "../../../tests/support/seeds.rs"]
+mod seeds;
 mod shared;
 #[path = "../../../tests/shim/library.rs"]
 mod shim;

@@ -161,7 +161,3 @@ pub fn only_subdirectory(directory: &Path) -> PathBuf {
         .unwrap();
     only
 }
-
-fn budget(variable: &str, default: u64) -> u64 {
-    std::env::var(variable).map_or(default, |value| value.parse().unwrap())
-}

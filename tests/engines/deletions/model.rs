@@ -11,7 +11,7 @@ use consilience::sim::Random;
 use consilience::{Feed, Observation, Space, Tenant};
 
 use super::{delete, space};
-use crate::support::{budget, size, tenant};
+use crate::support::{seeds, tenant};
 
 const TOPICS: usize = 3;
 const KEPT_TOPIC: usize = 0;
@@ -302,8 +302,7 @@ fn run(seed: u64, fault: Option<Fault>) -> Result<(), String> {
 
 #[test]
 fn no_node_shows_a_deleted_episode_or_an_erased_tenant() {
-    let first = budget("CONSILIENCE_SEED", 1);
-    for seed in first..first + size("CONSILIENCE_DELETIONS", 12, 1000) {
+    for seed in seeds(12, 1000) {
         run(seed, None).unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
     }
 }

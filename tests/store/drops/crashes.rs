@@ -14,7 +14,7 @@ use consilience::writer::Writer;
 use consilience::{Error, ErrorReason, Maintenance, Store};
 
 use super::{add, assert_dropped, begin, corrupt, drop_space, finish, name, note, writer_of};
-use crate::support;
+use crate::support::{self, seeds};
 
 fn cite(writer: &Writer, space: &str, id: &str) -> Result<usize, Error> {
     let change = Change::Cite(support::pattern(id), support::episodes(&["e"]));
@@ -118,7 +118,7 @@ fn a_full_disk_fails_a_drop_or_an_add_without_effect() {
 #[test]
 fn random_histories_match_a_model() {
     const NAMES: [&str; 3] = ["a", "b", "c"];
-    for seed in 0..support::size("CONSILIENCE_CASES", 100, 1_000).div_ceil(25) {
+    for seed in seeds(4, 40) {
         let mut random = Random::new(seed);
         let mut files = TemporaryFiles::default();
         let mut index = CrashingIndex::default();

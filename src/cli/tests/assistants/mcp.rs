@@ -6,7 +6,6 @@ mod protocol;
 mod results;
 
 use std::collections::BTreeSet;
-use std::env;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -16,6 +15,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use self::client::Client;
+use crate::seeds::seeds;
 use crate::{consilience, json as parse, location_of, ok, until};
 
 fn open(store: &Path) -> Client {
@@ -159,13 +159,17 @@ fn official(folder: &Path) -> Command {
 #[test]
 #[ignore = "needs the official memory server"]
 fn the_same_calls_give_the_same_answers_as_the_official_server() {
+    seeds(1, 1).for_each(compare_sequences);
+}
+
+/// Sends 50 sequences of calls to the same two servers, which forget everything after each.
+fn compare_sequences(seed: u64) {
     let folder = tempfile::tempdir().unwrap();
     let mut theirs = Client::start(&mut official(folder.path()));
     let mut ours = open(&folder.path().join("store"));
-    let number = |name, default| env::var(name).map_or(default, |value| value.parse().unwrap());
-    let first = number("CONSILIENCE_SEED", 1);
-    for seed in first..first + number("CONSILIENCE_SEQUENCES", 50) {
-        let mut random = Random(seed);
+    let first = seed.wrapping_sub(1).wrapping_mul(50);
+    for sequence in 1..=50 {
+        let mut random = Random(first.wrapping_add(sequence));
         let mut calls = Vec::new();
         let mut graph = json!({ "entities": [] });
         for _ in 0..20 {
@@ -183,7 +187,7 @@ fn the_same_calls_give_the_same_answers_as_the_official_server() {
                 let calls = calls.join("\n");
                 assert!(
                     is_right,
-                    "seed {seed}: {found}\ninstead of {expected}\nafter:\n{calls}"
+                    "sequence {sequence}: {found}\ninstead of {expected}\nafter:\n{calls}"
                 );
             }
             graph = ours.data("read_graph", &json!({}));

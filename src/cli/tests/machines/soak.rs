@@ -12,6 +12,7 @@ use serde_json::json;
 use self::random::Random;
 use super::hosts::Networks;
 use super::{Machine, are_in_sync, join, machines};
+use crate::seeds::seeds;
 use crate::shim::library;
 use crate::sync::oracle::{Oracle, check};
 use crate::until;
@@ -238,13 +239,12 @@ impl Soak {
 #[test]
 #[ignore = "needs root and iproute2"]
 fn a_long_running_cluster_converges_with_bounded_resources() {
+    seeds(1, 1).for_each(run_history);
+}
+
+fn run_history(seed: u64) {
     let (networks, mut machines) = machines(NODES);
     let minutes = env::var("CONSILIENCE_SOAK_MINUTES").unwrap_or_else(|_| "0.2".into());
-    let seed = env::var("CONSILIENCE_SEED").unwrap_or_else(|_| "1".into());
-    println!(
-        "to repeat: CONSILIENCE_SEED={seed} CONSILIENCE_SOAK_MINUTES={minutes} \
-         cargo test --test cli soak -- --ignored --nocapture"
-    );
     machines[0].set_clock(-YEAR);
     join(&mut machines, &consilience("serve --no-mdns"));
     let status = crate::json(&machines[0].run("consilience --store memories status --json"));
@@ -255,7 +255,7 @@ fn a_long_running_cluster_converges_with_bounded_resources() {
     );
     machines[0].run("consilience --store memories remove the-last-join");
 
-    let random = Random::new(seed.parse().unwrap());
+    let random = Random::new(seed);
     let oracle = Oracle::new();
     let writes = 0;
     let events = 0;

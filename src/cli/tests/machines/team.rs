@@ -1,7 +1,7 @@
 //! Three people with two machines each, who share one memory and keep the rest private.
 
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::{env, fs};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -10,6 +10,7 @@ use super::hosts::Networks;
 use super::{Machine, machines};
 use crate::assistants::mcp::Random;
 use crate::assistants::mcp::client::Client;
+use crate::seeds::seeds;
 use crate::{json as parse, until};
 
 const PEOPLE: [&str; 3] = ["anna", "bob", "carol"];
@@ -315,7 +316,6 @@ impl History {
 
 fn run_history(seed: u64) {
     let (networks, machines) = machines(6);
-    println!("to repeat: CONSILIENCE_SEED={seed}");
     let mut history = History {
         machines,
         networks,
@@ -373,9 +373,5 @@ fn run_history(seed: u64) {
 #[test]
 #[ignore = "needs root and iproute2"]
 fn private_facts_and_writes_after_a_removal_never_reach_other_people() {
-    let number = |name, default| env::var(name).map_or(default, |text| text.parse().unwrap());
-    let first: u64 = number("CONSILIENCE_SEED", 1);
-    for seed in first..first + number("CONSILIENCE_TEAM_HISTORIES", 1) {
-        run_history(seed);
-    }
+    seeds(1, 1).for_each(run_history);
 }

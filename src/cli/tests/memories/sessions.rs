@@ -7,6 +7,7 @@ use fastrand::Rng;
 use serde_json::json;
 
 use super::ranking::Memories;
+use crate::seeds::seeds;
 use crate::{json as parse, ok};
 
 /// Whether each text is pinned.
@@ -90,12 +91,7 @@ fn edit(memories: &Memories, facts: &mut Facts, erased: &mut Vec<String>, random
 
 #[test]
 fn what_a_session_is_told_adds_up_to_the_state_of_another_machine() {
-    let seeds = if std::env::var_os("CONSILIENCE_FULL_SIZE").is_some() {
-        10
-    } else {
-        1
-    };
-    for seed in 1..=seeds {
+    for seed in seeds(1, 10) {
         let [desktop, laptop] = [(); 2].map(|()| Memories::new());
         let folder = desktop.project("remote");
         let key = desktop.store.join("cluster.key");

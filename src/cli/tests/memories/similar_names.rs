@@ -11,6 +11,7 @@ use tempfile::TempDir;
 
 use crate::assistants::mcp::Random;
 use crate::assistants::mcp::client::Client;
+use crate::seeds::seeds;
 use crate::stores::processes::open_and_refuse;
 use crate::{consilience, fails, ok, run};
 
@@ -485,7 +486,9 @@ impl Expected {
 #[test]
 #[ignore = "slow"]
 fn random_changes_among_similar_names_touch_nothing_else() {
-    for (seed, names) in (0..).zip(SIMILAR_NAMES) {
+    let groups = SIMILAR_NAMES.len() as u64;
+    for seed in seeds(groups, groups) {
+        let names = SIMILAR_NAMES[usize::try_from(seed % groups).unwrap()];
         let mut random = Random(seed);
         let mut fixture = Fixture::new(&[]);
         let mut model = Vec::new();

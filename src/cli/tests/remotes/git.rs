@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::repository::decrypt;
-use super::{Repository, URL, World, budget};
+use super::{Repository, URL, World};
 
 #[test]
 fn other_refs_and_repositories_are_untouched_and_commits_name_nobody() {
@@ -196,7 +196,7 @@ fn a_large_snapshot_is_split_into_small_blobs() {
 fn single_writes_keep_the_ref_below_three_times_a_dump() {
     let world = World::new();
     let laptop = world.laptop();
-    let writes = budget("CONSILIENCE_REMOTE_WRITES", 150);
+    let writes = 150;
     for number in 0..writes {
         laptop.ok(&format!(
             "remember Order {number} ships from warehouse {}",

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::Stdio;
 
-use super::{Machine, Repository, World, budget, cluster_key};
+use super::{Machine, Repository, World, cluster_key};
 use crate::assistants::mcp::Random;
 use crate::documentation::shell;
+use crate::seeds::seeds;
 use crate::until;
 
 #[derive(Clone, Copy, Debug)]
@@ -148,7 +149,6 @@ fn kill_in_hook(machine: &Machine, repository: &Repository, hook: &str) {
 }
 
 fn run_history(seed: u64) {
-    println!("to repeat: CONSILIENCE_SEED={seed}");
     let world = World::new();
     let mut history = History {
         members: world.team(["anna", "bob", "carl"]).into(),
@@ -200,6 +200,5 @@ fn run_history(seed: u64) {
 #[test]
 #[ignore = "slow"]
 fn no_write_is_lost_and_no_erased_text_stays_at_a_failing_server() {
-    let first = budget("CONSILIENCE_SEED", 1);
-    (first..first + budget("CONSILIENCE_REMOTE_HISTORIES", 2)).for_each(run_history);
+    seeds(2, 2).for_each(run_history);
 }

@@ -17,8 +17,9 @@ use consilience::{Config, ErrorKind, PatternId, Store, Ticket};
 use consilience_memory::remotes::{Remote, Remotes};
 use consilience_memory::sharing::{PERSONAL, SharedMemories};
 
-use super::{World, budget, cluster_key};
+use super::{World, cluster_key};
 use crate::assistants::mcp::Random;
+use crate::seeds::seeds;
 
 const TEAM: &str = "shop";
 /// A store does not remember a key that is further ahead.
@@ -487,15 +488,8 @@ fn only_the_newest_key_uses_a_folder_and_git() {
 }
 
 fn run_histories(places: &'static [Place]) {
-    let is_full_size = budget("CONSILIENCE_FULL_SIZE", 0) == 1 && !places.contains(&Place::Git);
-    let count = budget(
-        "CONSILIENCE_KEY_HISTORIES",
-        if is_full_size { 6 } else { 2 },
-    );
-    let first = budget("CONSILIENCE_SEED", 1);
-
-    for seed in first..first + count {
-        println!("to repeat: CONSILIENCE_SEED={seed}");
+    let full = if places.contains(&Place::Git) { 2 } else { 6 };
+    for seed in seeds(2, full) {
         let mut history = History::new(seed, places);
         for number in 0..15 + history.random.below(30) {
             history.step(number);

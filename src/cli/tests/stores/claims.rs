@@ -11,6 +11,7 @@ use fastrand::Rng;
 use serde_json::json;
 
 use crate::assistants::mcp::client::Client;
+use crate::seeds::seeds;
 use crate::{SERVE, Served, child, consilience, ok, signal, until};
 
 const MEMORIES: [&str; 2] = ["personal", "team"];
@@ -123,12 +124,7 @@ fn no_write_is_lost_and_a_running_server_has_its_stores() {
         return run(seed.parse().unwrap());
     }
 
-    let seeds = if std::env::var_os("CONSILIENCE_FULL_SIZE").is_some() {
-        6
-    } else {
-        1
-    };
-    for seed in 1..=seeds {
+    for seed in seeds(1, 6) {
         let test = child::command(seed.to_string());
         let mut isolated = Command::new("unshare");
         isolated.args([

@@ -12,6 +12,7 @@ use serde_json::{Value, json as value};
 use tempfile::TempDir;
 
 use super::cluster::contains;
+use crate::seeds::seeds;
 use crate::{Served, fails, json, ok, run, until};
 
 const DAY: Duration = Duration::from_hours(24);
@@ -336,12 +337,9 @@ impl FileSyncTool {
 #[test]
 #[ignore = "slow"]
 fn late_partial_and_duplicate_files_are_harmless() {
-    let budget = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let first: u64 = budget("CONSILIENCE_SEED", 1);
-    for seed in first..first + budget("CONSILIENCE_RUNS", 1) {
-        println!("seed {seed}");
+    for seed in seeds(1, 1) {
         let machines = Machines::new(3);
-        let mut random = Random(seed * 0x9e37_79b9);
+        let mut random = Random(seed.wrapping_mul(0x9e37_79b9));
         let ever = BTreeSet::new();
         let seen = BTreeMap::new();
         let mut cloud = FileSyncTool {

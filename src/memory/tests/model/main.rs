@@ -14,6 +14,8 @@ mod interrupt;
 mod knowledge;
 mod notes;
 mod replica;
+#[path = "../../../../tests/support/seeds.rs"]
+mod seeds;
 mod traces;
 mod view;
 mod world;
@@ -28,10 +30,6 @@ const REGRESSIONS: [u64; 15] = [
     5164, 5309, 5491, 5832, 6004, 10_085, 10_331, 10_691, 12_455, 21_332, 30_327, 40_641, 40_926,
     41_386, 41_751,
 ];
-
-fn variable(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |value| value.parse().unwrap())
-}
 
 /// Drops steps and interruptions for as long as the history has the same kind of fault.
 fn shrink(mut steps: Vec<Step>, mut fault: Fault) -> (Vec<Step>, Fault) {
@@ -61,27 +59,22 @@ fn shrink(mut steps: Vec<Step>, mut fault: Fault) -> (Vec<Step>, Fault) {
 
 #[test]
 fn random_edits_do_what_the_user_expects() {
-    let is_full_size = variable("CONSILIENCE_FULL_SIZE", 0) == 1;
-    let count = variable(
-        "CONSILIENCE_FACT_HISTORIES",
-        if is_full_size { 25 } else { 6 },
-    );
-    // A new seed occasionally finds a fault, which must not stop an unrelated change from landing.
-    let first = if is_full_size {
-        variable("CONSILIENCE_SEED", 1)
-    } else {
-        1
-    };
+    seeds::seeds(6, 25).for_each(run_history);
+}
 
-    for seed in (first..first + count).chain(REGRESSIONS) {
-        let steps = history::generate(seed);
-        if let Err(fault) = world::run(&steps) {
-            let (steps, fault) = shrink(steps, fault);
-            panic!(
-                "CONSILIENCE_FULL_SIZE=1 CONSILIENCE_SEED={seed}: {fault}\nhistory:\n  {}",
-                steps.iter().format("\n  ")
-            );
-        }
+#[test]
+fn histories_that_once_failed_do_what_the_user_expects() {
+    REGRESSIONS.into_iter().for_each(run_history);
+}
+
+fn run_history(seed: u64) {
+    let steps = history::generate(seed);
+    if let Err(fault) = world::run(&steps) {
+        let (steps, fault) = shrink(steps, fault);
+        panic!(
+            "seed {seed}: {fault}\nhistory:\n  {}",
+            steps.iter().format("\n  ")
+        );
     }
 }
 

@@ -2,6 +2,9 @@
 
 #![allow(clippy::cast_precision_loss)]
 
+#[path = "../../../../tests/support/seeds.rs"]
+mod seeds;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
@@ -224,6 +227,5 @@ fn check(seed: u64) {
 
 #[test]
 fn results_and_scores_equal_those_of_an_exhaustive_ranking() {
-    let first = std::env::var("CONSILIENCE_SEED").map_or(1, |seed| seed.parse().unwrap());
-    (first..first + 8).for_each(check);
+    seeds::seeds(8, 8).for_each(check);
 }

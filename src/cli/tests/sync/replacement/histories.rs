@@ -14,6 +14,7 @@ use fastrand::Rng;
 use serde_json::json;
 use tempfile::TempDir;
 
+use crate::seeds::seeds;
 use crate::shim::library;
 use crate::{LIMIT, SERVE, Served, child, consilience, until};
 
@@ -276,7 +277,10 @@ fn a_confidence_counts_one_opinion_for_each_running_node() {
         return report(&disk, episode, confidence);
     }
 
-    let seed = std::env::var("CONSILIENCE_SEED").map_or(1, |seed| seed.parse().unwrap());
+    seeds(1, 1).for_each(run_history);
+}
+
+fn run_history(seed: u64) {
     let mut history = History {
         nodes: Vec::new(),
         directory: tempfile::tempdir().unwrap(),

@@ -26,6 +26,21 @@ jobs:
       # Root is needed for the tests that use network namespaces.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/full ${{ matrix.part }}
 
+  soak:
+    # A release also calls this workflow, and must not depend on new seeds.
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 150
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/rust
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/soak 60
+      - if: failure()
+        uses: actions/upload-artifact@v7
+        with:
+          name: soak-failures
+          path: target/soak
+
   # An advisory can appear without any change to this repository.
   dependencies:
     uses: ./.github/workflows/dependencies.yml

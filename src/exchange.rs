@@ -316,8 +316,8 @@ impl Exchanger {
         let pending = progress.iter().filter(|request| !request.is_complete);
         let pending: BTreeSet<_> = pending.map(|request| &request.id).collect();
 
-        let mut damaged = self.store.status_without_roots()?.spaces;
-        damaged.retain(|space| space.lost > 0);
+        let statuses = self.store.status_without_roots()?.spaces.into_iter();
+        let lost: BTreeMap<_, _> = statuses.map(|space| (space.name, space.lost)).collect();
 
         let mut failure = None;
         for (name, space) in spaces {
@@ -336,7 +336,7 @@ impl Exchanger {
                     store: &self.store,
                     folder: &self.folder,
                     scan: &scan,
-                    has_losses: damaged.iter().any(|status| status.name == space.name),
+                    lost: lost.get(&space.name).copied().unwrap_or(0),
                     space,
                     generation,
                     name,

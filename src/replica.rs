@@ -62,5 +62,5 @@ pub use state::{AnyReplica, Replica};
 pub use storage::{CatchUp, Fetched, Lost};
 pub use storage::{
     EventHashes, Excerpt, InPlace, IndexChange, Leaf, Loaded, Merge, Place, Places, Position,
-    Record, State, Storage, Stored, Theirs, check_all_contents, check_content, pattern_size,
+    Record, State, Storage, Stored, Theirs, check_content, pattern_size,
 };

@@ -70,9 +70,7 @@ pub fn writer(log: impl Files + 'static, index: impl Index + 'static) -> Writer 
 
 /// Returns all `cases` at full size, and otherwise every seventh.
 pub fn sample<T>(cases: impl IntoIterator<Item = T>) -> Vec<T> {
-    let is_full_size = std::env::var("CONSILIENCE_FULL_SIZE").is_ok_and(|value| value == "1");
-    let step = if is_full_size { 1 } else { 7 };
-    cases.into_iter().step_by(step).collect()
+    cases.into_iter().step_by(size(7, 1)).collect()
 }
 
 pub fn pattern(id: &str) -> PatternId {

@@ -21,9 +21,10 @@ pub fn warn_about_conflicted_copies(directory: &Path) {
         has_copies = true;
         tracing::warn!(
             "{} is ignored: it is a conflicted copy, and its writes are not in the store. To \
-             recover them, copy the store. In the copy, delete log/{original} and all later log \
-             files, and give the conflicted copies their original names. Run `consilience dump \
-             --all` there and `consilience load` here. Delete this file once the writes are recovered",
+             recover them, copy the store. In the copy, delete log/next, log/{original} and all \
+             later log files, and give the conflicted copies their original names. Run \
+             `consilience dump --all` there and `consilience load` here. Delete this file once the \
+             writes are recovered",
             path.display()
         );
     }

@@ -29,8 +29,8 @@ pub struct SharedSpace<'a> {
     pub generation: u32,
     pub name: Name,
     pub may_replace_others: bool,
-    /// Whether the space had lost patterns when the exchange began.
-    pub has_losses: bool,
+    /// The number of lost patterns when the exchange began.
+    pub lost: usize,
     pub problems: Vec<String>,
     /// The versions that the protocol last saw. It writes whatever the folder lacks of them.
     pub compared: store::Versions,
@@ -109,7 +109,16 @@ impl ExchangeIo for SharedSpace<'_> {
     }
 
     fn has_losses(&self) -> bool {
-        self.has_losses
+        self.lost > 0
+    }
+
+    fn restore(&mut self, snapshot: &SharedFile) -> Result<()> {
+        // With more losses, the load may have restored those and not compared the whole space.
+        if self.apply_file(snapshot)?.is_some() && self.lost == 1 {
+            let merged = snapshot.header.until.versions();
+            self.space.call(|space| Call::end_repair(space, merged))?;
+        }
+        Ok(())
     }
 
     fn is_crowded(&self) -> bool {
@@ -148,7 +157,7 @@ impl SharedSpace<'_> {
         if stats.failed > 0 {
             self.problems.push(CANNOT_APPLY.into());
         }
-        if self.has_losses && self.space.call(Call::end).is_err() {
+        if self.lost > 0 && self.space.call(Call::end).is_err() {
             self.problems.push(NOT_RESTORED.into());
         }
         if stats.waiting > 0 {

@@ -354,8 +354,7 @@ impl Keyring {
         // Unreadable files are reported where they are needed.
         if let Ok(state) = self.state()
             && let Some(key) = &state.stored
-            && state.history.is_past(key)
-            && state.history.overrides.is_empty()
+            && matches!(&state.history.in_store, Some(last) if *last != fingerprint(key))
             && matches!(state.former.find(key), Some(former) if former.is_of_family)
         {
             return Err(self
@@ -384,6 +383,7 @@ impl Keyring {
             }
         }
         if next.stored != state.stored {
+            next.history.in_store = Some(fingerprint(new));
             self.prepare(state, &next, new)?;
             self.write_stored(encode(new.bytes))?;
         } else if next.in_file == state.in_file {

@@ -329,6 +329,10 @@ calls! {
         => writer.pattern_count(&space)?;
     known_damage = KnownDamage -> Vec<String>, Read, SHORT, encode, Nothing
         => writer.known_damage()?;
+    has_damaged_log = HasDamagedLog(space: SpaceName) -> bool, Read, SHORT, encode, Nothing
+        => writer.inspect(&space, |replica| Ok(replica.has_damaged_log()))?;
+    end_repair = EndRepair(space: SpaceName, merged: Versions) -> (), Write, LONG, encode, Nothing
+        => writer.run(&space, move |replica| replica.end_repair(&merged))?;
 
     // Older forms of `SearchWhere` and `SimilarWhere`. Only `remote/older.rs` creates them.
     search = Search(space: SpaceName, words: String, count: usize)

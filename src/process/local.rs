@@ -332,7 +332,7 @@ impl Local {
                 let root = root_of(replica)?;
                 let status = SpaceStatus {
                     name: space.clone(),
-                    patterns: replica.len(),
+                    patterns: replica.len() - usize::from(replica.has_damaged_log()),
                     root: root.unwrap_or_default(),
                     events: counters.fold(0, u64::saturating_add),
                     lost: replica.lost().len(),

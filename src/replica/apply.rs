@@ -264,13 +264,20 @@ impl<S: Storage + ?Sized> Replica<S> {
     fn apply_event(&mut self, event: &Event, hash: Hash4, position: Position) -> Result<Batch> {
         let key = self.key(&event.pattern);
         let mut rows = Vec::new();
+        let has_lost_entries = self.has_lost_entries(&key)?;
         self.update_pattern(key, event, position, &mut rows)?;
         self.versions.apply(event.dot.clone().into());
         if let Some(lost) = self.lost.get(&key) {
             let mut versions = Versions::clone(&lost.versions);
             versions.apply(event.dot.clone().into());
-            let lost = self.lost_with_random_digest(Some(event.pattern.clone()), versions);
-            self.set_lost(key, Some(lost), &mut rows);
+            let lost = match rows.last() {
+                _ if has_lost_entries => {
+                    Some(self.lost_with_random_digest(Some(event.pattern.clone()), versions))
+                }
+                Some(IndexChange::Pattern(_, Some(new))) => new.missing_contents(|| versions),
+                _ => None,
+            };
+            self.set_lost(key, lost, &mut rows);
         }
 
         rows.push(IndexChange::Event(event.dot.clone(), hash, position));
@@ -298,7 +305,10 @@ impl<S: Storage + ?Sized> Replica<S> {
         });
         let mut new_contents: Places = new_contents.collect();
 
-        let in_place = if self.has(&key) {
+        let in_place = if self.lost.contains_key(&key) {
+            // The marker depends on the whole result.
+            InPlace::NeedsWholePattern
+        } else if self.has(&key) {
             self.storage.apply_in_place(&key, event, &new_contents)?
         } else {
             InPlace::Small(None)

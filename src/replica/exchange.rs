@@ -226,6 +226,10 @@ pub trait ExchangeIo {
     fn has_losses(&self) -> bool {
         false
     }
+    /// Restores lost patterns from a snapshot that has all events that this node has exchanged.
+    fn restore(&mut self, snapshot: &Shared<Self::File>) -> Result<(), Self::Error> {
+        self.apply_file(snapshot).map(drop)
+    }
     /// Whether the folder has no room for superseded files, given the files of all its spaces.
     fn is_crowded(&self) -> bool {
         false
@@ -458,7 +462,7 @@ fn restore<S: ExchangeIo>(
         .iter()
         .filter(|file| file.is_snapshot() && own.translate(&file.header.until).includes(&needed));
     match recent.max_by_key(|file| file.header.number) {
-        Some(snapshot) => io.apply_file(snapshot).map(|_| None),
+        Some(snapshot) => io.restore(snapshot).map(|()| None),
         None => Ok(Some(needed)),
     }
 }

@@ -17,7 +17,7 @@ use super::storage::{
     places,
 };
 use crate::model::codec::entries_digest_and_length;
-use crate::model::{Actor, Dot, Entries, Key};
+use crate::model::{Actor, Dot, Entries, Key, Versions};
 
 /// Patterns that [`Replica::merge_all`] merges in one batch.
 const MERGE_BATCH: usize = 64;
@@ -139,9 +139,7 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// Completes a merge by joining the peer's version vector into the local one.
     fn adopt_versions(&mut self, catch_up: &CatchUp, rows: &mut Batch) {
-        let mut versions = self.versions.clone();
-        versions.merge(catch_up.versions.clone());
-        let versions = Arc::new(versions);
+        let versions = Arc::new(self.versions_after_merge(catch_up));
         for (key, lost) in self.lost.clone() {
             // The peer has the same digest, so none of its events changes the lost entries.
             if !catch_up.patterns.contains_key(&key) && key != DAMAGED_LOG {
@@ -243,17 +241,16 @@ impl<S: Storage + ?Sized> Replica<S> {
             }
             Theirs::Fetched(position) => {
                 let Some(state) = self.state_at(position)? else {
-                    let mut versions = self.versions.clone();
-                    versions.merge(catch_up.versions.clone());
-                    self.mark_log_damaged(versions, rows);
+                    self.mark_log_damaged(self.versions_after_merge(catch_up), rows);
                     return Ok(());
                 };
                 Some(state)
             }
         };
 
-        if let Some(lost) = self.lost.get(&key)
-            && !includes(&catch_up.versions, &lost.versions)
+        let has_lost_entries = self.has_lost_entries(&key)?;
+        if has_lost_entries
+            && !includes(&catch_up.versions, &self.lost[&key].versions)
             && Rule::Superset.holds()
         {
             return self.merge_lost(key, catch_up, rows);
@@ -272,15 +269,34 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
 
         let theirs = state.map(|state| state.entries).unwrap_or_default();
-        self.merge_entries(key, &mut entries, &theirs, catch_up);
+        let lost = self.lost.get(&key).filter(|_| has_lost_entries);
+        self.merge_entries(lost, &mut entries, &theirs, catch_up);
         let stored = pattern.and_then(|pattern| Stored::new(&pattern, entries, contents));
+        let lost = match &stored {
+            Some(stored) if self.lost.contains_key(&key) => {
+                stored.missing_contents(|| self.versions_after_merge(catch_up))
+            }
+            _ => None,
+        };
         self.set_pattern(key, stored, rows);
-        self.set_lost(key, None, rows);
+        self.set_lost(key, lost, rows);
         Ok(())
     }
 
-    fn merge_entries(&self, key: Key, entries: &mut Entries, theirs: &Entries, catch_up: &CatchUp) {
-        let lost = [key, DAMAGED_LOG].map(|key| self.lost.get(&key));
+    fn versions_after_merge(&self, catch_up: &CatchUp) -> Versions {
+        let mut versions = self.versions.clone();
+        versions.merge(catch_up.versions.clone());
+        versions
+    }
+
+    fn merge_entries(
+        &self,
+        lost: Option<&Lost>,
+        entries: &mut Entries,
+        theirs: &Entries,
+        catch_up: &CatchUp,
+    ) {
+        let lost = [lost, self.lost.get(&DAMAGED_LOG)];
         let lost: Vec<&Lost> = lost.into_iter().flatten().collect();
         if catch_up.keeps_both && lost.is_empty() {
             return entries.union(theirs);
@@ -302,9 +318,8 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// that this replica is missing, the pattern becomes lost here too.
     fn merge_lost(&mut self, key: Key, catch_up: &CatchUp, rows: &mut Batch) -> Result<()> {
         let is_new = !includes(&self.versions, &catch_up.versions) && Rule::Report.holds();
-        if is_new || self.lost.contains_key(&key) {
-            let mut versions = self.versions.clone();
-            versions.merge(catch_up.versions.clone());
+        if is_new || self.has_lost_entries(&key)? {
+            let versions = self.versions_after_merge(catch_up);
             let known = self.lost.get(&key).and_then(|lost| lost.pattern.clone());
             let stored = self.stored(&key)?.map(|stored| stored.pattern);
             let lost = self.lost_with_random_digest(known.or(stored), versions);

@@ -4,19 +4,26 @@
 //! state with the same digest restores it. If it changes while lost, it gets a random digest, and
 //! only a peer that has all of its events can restore it.
 //!
+//! If the index still has its entries, a lost pattern **lacks only contents:** texts, embeddings or
+//! metadata. Its digest is then that of its stored entries, which change and replicate as usual.
+//! Any peer or write that has those contents restores it.
+//!
 //! Damage is detected when a record is read. While the index is intact, only a repair or a
 //! compaction marks patterns as lost, and a pull asks for a pattern only once it is marked.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crdts::CvRDT;
 
-use super::error::Result;
+use super::error::{Result, unless_damaged};
 use super::rules::Rule;
-use super::state::{Batch, DAMAGED_LOG, Replica};
-use super::storage::{IndexChange, Lost, Record, State, Storage};
-use crate::model::codec::entries_digest;
-use crate::model::{Digest, Key, PatternId, Versions};
+use super::state::{Batch, DAMAGED_LOG, Replica, includes};
+use super::storage::{
+    IndexChange, Lost, Places, Record, State, Storage, Stored, check_all_contents,
+};
+use crate::model::codec::{content_digest, entries_digest};
+use crate::model::{Content, Digest, Entries, Entry, Event, Key, PatternId, Versions};
 
 impl<S: Storage + ?Sized> Replica<S> {
     /// Marks a pattern as lost: its stored entries cannot be read.
@@ -41,6 +48,74 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.set_lost(key, Some(lost), &mut rows);
         self.change_index(rows)?;
         Ok(self.storage.sync_index()?)
+    }
+
+    /// Whether a pattern is lost, and some of its entries may be missing.
+    pub(super) fn has_lost_entries(&self, key: &Key) -> Result<bool> {
+        let Some(lost) = self.lost.get(key) else {
+            return Ok(false);
+        };
+        Ok(self
+            .stored(key)?
+            .is_none_or(|stored| stored.digest != lost.digest))
+    }
+
+    /// Reads those embeddings and texts that are neither damaged nor missing.
+    pub(super) fn readable_contents(
+        &self,
+        pattern: &PatternId,
+        places: &Places,
+    ) -> Result<BTreeMap<Digest, Content>> {
+        if let Some(all) = unless_damaged(self.contents(pattern, places))? {
+            return Ok(all);
+        }
+        let mut readable = BTreeMap::new();
+        for (digest, place) in places {
+            let one = self.contents(pattern, &[(*digest, *place)].into());
+            readable.extend(unless_damaged(one)?.unwrap_or_default());
+        }
+        Ok(readable)
+    }
+
+    /// Returns the removals that the log still has for each pattern, if the log is damaged. They
+    /// tell some removed entries from lost ones. Reads the whole log.
+    pub(super) fn logged_removals(&self) -> Result<BTreeMap<Key, Vec<Event>>> {
+        let mut removals: BTreeMap<Key, Vec<Event>> = BTreeMap::new();
+        if !self.has_damaged_log() {
+            return Ok(removals);
+        }
+        for record in self.records(self.storage.log_start(), self.storage.log_end()) {
+            if let Some(Record::Event { mut event, .. }) = record?.map(Arc::unwrap_or_clone)
+                && !event.removes.is_empty()
+            {
+                event.writes = Entry::default();
+                event.contents = Vec::new();
+                removals
+                    .entry(self.key(&event.pattern))
+                    .or_default()
+                    .push(event);
+            }
+        }
+        Ok(removals)
+    }
+
+    /// Whether any pattern may be incomplete, because the index was built from a damaged log.
+    pub fn has_damaged_log(&self) -> bool {
+        self.lost.contains_key(&DAMAGED_LOG)
+    }
+
+    /// Ends the repair of a damaged log after a merge with a state at `merged`, if that covers the
+    /// loss. This is for a peer that cannot receive the newer events while the repair lasts.
+    pub fn end_repair(&mut self, merged: &Versions) -> Result<()> {
+        if matches!(self.lost.get(&DAMAGED_LOG), Some(lost) if includes(merged, &lost.versions)) {
+            self.merge_all()?;
+            self.record(Record::Snapshot {
+                key: DAMAGED_LOG,
+                state: None,
+                lost: None,
+            })?;
+        }
+        Ok(())
     }
 
     /// Sets the `DAMAGED_LOG` marker, so that data missing locally is not mistaken for a removal.
@@ -84,11 +159,24 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// Gives up on recovery: lost entries count as removed from now on. Entries written since the
-    /// loss are kept.
+    /// loss are kept, and so are all others whose contents are there.
     pub fn accept_loss(&mut self) -> Result<()> {
         self.merge_all()?;
         for (key, lost) in self.lost.clone() {
-            let state = self.state(&key)?;
+            let mut state = None;
+            if let Some(stored) = self.stored(&key)? {
+                let mut contents = self.readable_contents(&stored.pattern, &stored.contents)?;
+                let entries = stored.entries.iter();
+                let entries: Entries = entries
+                    .filter(|(_, entry)| {
+                        entry
+                            .contents()
+                            .all(|digest| contents.contains_key(&digest))
+                    })
+                    .map(|(dot, entry)| (dot.clone(), entry.clone()))
+                    .collect();
+                state = Some(with_contents(stored.pattern, entries, &mut contents));
+            }
             self.record(Record::Snapshot {
                 key,
                 state,
@@ -101,25 +189,66 @@ impl<S: Storage + ?Sized> Replica<S> {
         Ok(())
     }
 
-    /// Restores a lost pattern from a state with the same digest. Returns whether the digest
-    /// matched.
+    /// Restores a lost pattern from a state with the same digest, or with the contents that the
+    /// pattern lacks. Returns whether that was possible.
     pub fn restore_lost(&mut self, state: State) -> Result<bool> {
         self.merge_all()?;
-        let key = self.key(&state.pattern);
-        let digest = entries_digest(&state.entries);
-        let digest_matches = self
-            .lost
-            .get(&key)
-            .is_some_and(|lost| lost.digest == digest);
-        if digest_matches && Rule::Digest.holds() {
-            let restored = Record::Restored(state.pattern.clone());
+        let State {
+            pattern,
+            mut entries,
+            contents,
+        } = state;
+        let key = self.key(&pattern);
+        let Some(lost_digest) = self.lost.get(&key).map(|lost| lost.digest) else {
+            return Ok(false);
+        };
+
+        let with_digest = |content| (content_digest(&pattern, &content), content);
+        let mut contents: BTreeMap<_, _> = contents.into_iter().map(with_digest).collect();
+        if let Some(own) = self.stored(&key)?.filter(|own| own.digest == lost_digest) {
+            contents.extend(self.readable_contents(&pattern, &own.contents)?);
+            entries = own.entries;
+        }
+        let state = with_contents(pattern.clone(), entries, &mut contents);
+
+        let is_restored =
+            entries_digest(&state.entries) == lost_digest && state.check_all_contents().is_ok();
+        if is_restored && Rule::Digest.holds() {
             self.record(Record::Snapshot {
                 key,
                 state: Some(state),
                 lost: None,
             })?;
-            self.record(restored)?;
+            self.record(Record::Restored(pattern))?;
         }
-        Ok(digest_matches)
+        Ok(is_restored)
+    }
+}
+
+/// Builds a state with those of `contents` that `entries` refer to.
+fn with_contents(
+    pattern: PatternId,
+    entries: Entries,
+    contents: &mut BTreeMap<Digest, Content>,
+) -> State {
+    let referenced = entries.contents().into_iter();
+    State {
+        pattern,
+        entries,
+        contents: referenced
+            .filter_map(|digest| contents.remove(&digest))
+            .collect(),
+    }
+}
+
+impl Stored {
+    /// Returns the marker for a pattern that has all its entries, if it lacks contents.
+    pub(super) fn missing_contents(&self, versions: impl FnOnce() -> Versions) -> Option<Lost> {
+        let found = check_all_contents(&self.pattern, &self.entries, self.contents.len());
+        found.is_err().then(|| Lost {
+            pattern: Some(self.pattern.clone()),
+            versions: Arc::new(versions()),
+            digest: self.digest,
+        })
     }
 }

@@ -219,21 +219,28 @@ impl<S: Storage + ?Sized> Replica<S> {
         Ok(true)
     }
 
-    /// Appends a snapshot of a pattern. If any part is unreadable, such as the embedding, the whole
-    /// pattern is marked as lost. Its digest stays in the Merkle tree so that a peer can restore
-    /// it.
+    /// Appends a snapshot of a pattern. If any content is unreadable, such as the embedding, the
+    /// pattern is marked as lost until a peer restores it.
     fn write_snapshot(&mut self, key: Key) -> Result<()> {
+        let mut lost = self.lost.get(&key).cloned();
+        let mut state = None;
         // An error here means that the index is damaged. The log is intact, so nothing is marked as
         // lost.
-        let stored = self.stored(&key)?;
-        let is_stored = stored.is_some();
-        let state = stored.map(|stored| self.read_contents(stored)).transpose();
-        let is_complete = |state: &State| state.check_all_contents().is_ok();
-        let state = unless_damaged(state)?.flatten().filter(is_complete);
-        if state.is_none() && (is_stored || !self.lost.contains_key(&key)) {
+        if let Some(mut stored) = self.stored(&key)? {
+            let contents = self.readable_contents(&stored.pattern, &stored.contents)?;
+            stored
+                .contents
+                .retain(|digest, _| contents.contains_key(digest));
+            lost = lost.or_else(|| stored.missing_contents(|| self.versions.clone()));
+            state = Some(State {
+                pattern: stored.pattern,
+                entries: stored.entries,
+                contents: contents.into_values().collect(),
+            });
+        } else if lost.is_none() {
             self.lose(key)?;
+            lost = self.lost.get(&key).cloned();
         }
-        let lost = self.lost.get(&key).cloned();
         self.record(Record::Snapshot { key, state, lost }).map(drop)
     }
 

@@ -130,7 +130,7 @@ pub struct State {
 }
 
 impl State {
-    /// See [`check_all_contents`].
+    /// Fails unless the state has each content that its entries refer to.
     pub fn check_all_contents(&self) -> io::Result<()> {
         check_all_contents(&self.pattern, &self.entries, self.contents.len())
     }
@@ -305,7 +305,11 @@ pub fn check_content(
 
 /// Fails unless `found` is the number of embeddings, texts and metadata that `entries` refer to.
 /// Without all of them, a pattern can be neither dumped nor copied.
-pub fn check_all_contents(pattern: &PatternId, entries: &Entries, found: usize) -> io::Result<()> {
+pub(super) fn check_all_contents(
+    pattern: &PatternId,
+    entries: &Entries,
+    found: usize,
+) -> io::Result<()> {
     if found >= entries.contents().len() {
         return Ok(());
     }
@@ -386,6 +390,13 @@ pub struct Excerpt {
     pub contents: Places,
     /// `None` if `entries` has all episodes.
     pub omitted: Option<Omitted>,
+}
+
+impl Excerpt {
+    /// Fails unless the index has a place for each content that the entries refer to.
+    pub fn check_all_contents(&self) -> io::Result<()> {
+        check_all_contents(&self.pattern, &self.entries, self.contents.len())
+    }
 }
 
 impl From<Stored> for Excerpt {

@@ -57,6 +57,10 @@ impl Binding {
         position: Position,
         log: &Log,
     ) -> io::Result<bool> {
+        if log.is_start_recorded() && overlooks_missing_start(index, log)? {
+            return Ok(true);
+        }
+
         let is_explained_by_damage = match self {
             Self::Matches(_) => return Ok(false),
             Self::Differs(ranges) => {
@@ -89,6 +93,21 @@ impl Binding {
         }
         Ok(true)
     }
+}
+
+/// Whether the first log files are missing, and the index has seen neither them nor their absence.
+/// An earlier version builds such an index, in which the lost patterns look removed.
+fn overlooks_missing_start(index: &dyn Index, log: &Log) -> io::Result<bool> {
+    let first_file = log.first_file()?;
+    if first_file == log.start() {
+        return Ok(false);
+    }
+    Ok(match stored_fingerprint(index) {
+        Some(Fingerprint { sealed, active }) => {
+            sealed.first().unwrap_or(&active).start >= first_file
+        }
+        None => true,
+    })
 }
 
 /// Whether the index has seen every readable event that the log has before `position`.
@@ -198,7 +217,11 @@ impl Binder {
             .active
             .filter(|active| active.start == file_start && active.end <= end);
         if previous.is_none() {
-            let sealed = sealed_checksums(log.files(), file_start)?;
+            let mut sealed = sealed_checksums(log.files(), file_start)?;
+            if log.first_file()? > log.start() {
+                // See `overlooks_missing_start`.
+                sealed.insert(0, RangeChecksum::empty(log.start()));
+            }
             batch.insert(SEALED_CHECKSUMS.into(), Some(encode(&sealed).into()));
         }
 

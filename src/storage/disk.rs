@@ -213,6 +213,7 @@ impl Disk {
         {
             // How much is missing is unknown.
             disk.log.begin_by(disk.log.start() - 1);
+            disk.binder = Binder::default();
         }
         if let Some(indexed) = position
             && binding.requires_rebuild(&**index, indexed, &disk.log)?

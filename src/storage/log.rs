@@ -770,6 +770,7 @@ mod tests {
         let directory = with_records(3, 2 * FIRST_READ);
         for reads in 0..6 {
             let files = LogDirectory::open(directory.path()).unwrap();
+            READS_UNTIL_ERROR.store(usize::MAX, Ordering::Relaxed);
             let mut log = Log::open(Arc::new(Unreadable(files, 0..u64::MAX, error))).unwrap();
             READS_UNTIL_ERROR.store(reads, Ordering::Relaxed);
             assert_eq!(log.verify().unwrap_err().kind(), io::ErrorKind::Other);

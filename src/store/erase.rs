@@ -225,6 +225,14 @@ impl Space {
         timeout: Duration,
         has_reappeared: impl Fn() -> Result<bool>,
     ) -> Result<Vec<ErasedNode>> {
+        if self.call(Call::has_damaged_log)? {
+            let message = format!(
+                "space \"{}\" has lost patterns, and restoring them can undo this erasure: finish \
+                 the repair, and erase again",
+                self.name
+            );
+            return Err(Error::new(ErrorKind::Damaged, message));
+        }
         if requests.is_empty() {
             return Ok(vec![ErasedNode::only()]);
         }

@@ -15,7 +15,7 @@ use super::reads::estimated_size;
 use super::restrictions::unless_dropped;
 use crate::model::codec::key;
 use crate::model::{Key, PatternId, SpaceName};
-use crate::replica::{Excerpt, check_all_contents, erasure};
+use crate::replica::{Excerpt, erasure};
 use crate::storage::{Detail, Reader, lock};
 use crate::tombstone::space_of;
 
@@ -77,7 +77,7 @@ impl Writer {
     /// Fails if a pattern refers to contents that the log never had. Reads only the index.
     pub(super) fn check_no_missing_contents(&self) -> Result<()> {
         for name in self.spaces() {
-            let check = |_: &Reader, excerpt: Excerpt| check_places(&excerpt).map(|()| None);
+            let check = |_: &Reader, excerpt: Excerpt| excerpt.check_all_contents().map(|()| None);
             unless_dropped(self.find_patterns(&name, Detail::Head, check))?;
         }
         Ok(())
@@ -125,7 +125,7 @@ impl Writer {
     fn unreadable(&self, space: &SpaceName) -> Result<Vec<PatternId>> {
         let number = self.existing(space)?.number;
         let check = |reader: &Reader, excerpt: Excerpt| {
-            if check_places(&excerpt).is_err() {
+            if excerpt.check_all_contents().is_err() {
                 return Ok(Some(excerpt.pattern));
             }
             let key = key(space.as_str(), &excerpt.pattern);
@@ -204,10 +204,6 @@ impl Writer {
 
         Ok(damage)
     }
-}
-
-fn check_places(excerpt: &Excerpt) -> io::Result<()> {
-    check_all_contents(&excerpt.pattern, &excerpt.entries, excerpt.contents.len())
 }
 
 /// Says what an internal space holds. `owner` is the space whose tombstones it has, if any.

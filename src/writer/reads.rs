@@ -272,6 +272,10 @@ impl Writer {
                     return Ok(false);
                 }
 
+                // Such a pattern keeps its entries only for a repair.
+                if view.lost.contains(&key) && excerpt.check_all_contents().is_err() {
+                    return Ok(true);
+                }
                 size += size_of(&excerpt);
                 rows.push(excerpt);
                 Ok(true)
@@ -337,6 +341,13 @@ impl Writer {
             let versions = replica.versions().clone();
             let root = replica.root()?;
             let patterns = (replica.len() - replica.lost().len()) as u64;
+            if let Some(id) = replica
+                .lost()
+                .values()
+                .find_map(|lost| lost.pattern.clone())
+            {
+                return Err(replica::Error::Lost(id));
+            }
             let changed = replica.changed_since(since)?;
             for state in changed.iter().filter_map(|(_, state)| state.as_ref()) {
                 state.check_all_contents()?;

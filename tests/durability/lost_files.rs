@@ -152,6 +152,9 @@ impl Template {
         healthy.close();
         let store = Store::open(root.join("damaged")).unwrap();
         write(&store, "notes", "unsent").unwrap();
+        // The text of this pattern is in the oldest file.
+        let unsent = Observation::new("p00").confidence(0.5);
+        store.space("notes").unwrap().observe(unsent).unwrap();
         let mut paths = paths_in(&root.join("damaged"));
         store.close();
         paths.extend(paths_in(&root.join("damaged")));

@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use consilience::exchange::Exchanger;
 use consilience::model::{Change, ReplicaId, SpaceName};
 use consilience::replica::{Memory, Record, Replica, Storage};
 use consilience::sim::Random;
@@ -271,4 +273,59 @@ fn an_older_key_file_does_not_undo_a_rotation() {
     assert_eq!(store.cluster().damaged_files().len(), 1);
     let error = store.cluster().connect(config).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Damaged);
+}
+
+#[test]
+fn a_backup_restores_the_text_of_a_pattern_that_has_changed_since() {
+    use_small_log_files();
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::open(&directory).unwrap();
+    fill(&store);
+    let backup = dump(&store);
+    store.space("space").unwrap().cite("0", ["before"]).unwrap();
+    drop(store);
+    delete_path(&log_files(directory.path())[0]);
+
+    let store = Store::open(&directory).unwrap();
+    assert!(!store.maintenance().repair().unwrap().lost.is_empty());
+    let space = store.space("space").unwrap();
+    space.cite("0", ["after"]).unwrap();
+    space
+        .observe(Observation::new("1").text(format!("{:.<1000}", 1)))
+        .unwrap();
+    assert!(space.get("0").is_err() && space.get("1").is_ok());
+
+    store.load(&mut backup.as_slice(), None).unwrap();
+    assert!(store.maintenance().verify().unwrap().is_empty());
+    let restored = space.get("0").unwrap().unwrap();
+    assert_eq!(restored.episodes, episodes(&["before", "after"]));
+    assert!(restored.text.is_some());
+}
+
+#[test]
+fn a_folder_completes_a_repair_and_keeps_the_changes_made_during_it() {
+    use_small_log_files();
+    let directory = tempfile::tempdir().unwrap();
+    let [path, folder, key] = ["store", "folder", "key"].map(|name| directory.path().join(name));
+    fs::create_dir(&folder).unwrap();
+    fs::write(&key, "ab".repeat(32)).unwrap();
+    let exchange = |store: &Store| Exchanger::new(store, &folder, Some(&key), None)?.run();
+    let store = Store::open(&path).unwrap();
+    fill(&store);
+    exchange(&store).unwrap();
+    drop(store);
+    delete_path(&log_files(&path)[0]);
+    delete_path(&path.join("index"));
+
+    let store = Store::open(&path).unwrap();
+    let space = store.space("space").unwrap();
+    space.cite("unsent", ["episode"]).unwrap();
+    store.maintenance().repair().unwrap();
+    let erased = space.erase(["other"], Duration::ZERO);
+    assert_eq!(erased.unwrap_err().kind(), ErrorKind::Damaged);
+    assert!(space.remove("19").unwrap());
+
+    exchange(&store).unwrap();
+    assert!(store.maintenance().verify().unwrap().is_empty());
+    assert_eq!((space.len(), space.get("19")), (Ok(20), Ok(None)));
 }

@@ -618,3 +618,16 @@ fn a_log_file_that_was_lost_before_or_after_an_upgrade_is_reported() {
         assert!(verdict.contains("a log file is missing"), "{verdict}");
     }
 }
+
+#[test]
+#[ignore = "needs an earlier version"]
+fn an_index_that_was_built_without_the_first_log_file_hides_no_loss() {
+    let folder = tempfile::tempdir().unwrap();
+    let [current, earlier] = both_versions(&folder.path().join("store"));
+    current.load_long_texts(150);
+    fs::remove_file(&current.log_files()[0]).unwrap();
+    fs::remove_dir_all(current.store.join("index")).unwrap();
+
+    earlier.ok("ls");
+    assert!(!current.run("repair").status.success());
+}

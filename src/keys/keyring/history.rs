@@ -33,6 +33,8 @@ pub struct History {
     pub to_overwrite_path: Option<String>,
     /// The key that the operator allows a key file to bring in, until the key next changes.
     pub accepted: Option<String>,
+    /// The last key that has reached the store's own file. Earlier versions record a key before.
+    pub in_store: Option<String>,
     pub pending: Option<Box<Pending>>,
 }
 

@@ -76,6 +76,8 @@ pub(super) struct CatchUpClient {
     hashed: Versions,
     /// How many patterns the peer has reported as lost.
     lost: usize,
+    /// What the repair of a damaged log must not bring back.
+    logged_removals: BTreeMap<Key, Vec<Event>>,
     /// Whether the peer has sent entries that this replica has removed.
     has_sent_removed: bool,
     /// Actors whose history differs at the peer.
@@ -108,6 +110,7 @@ impl CatchUpClient {
             tree: replica.tree()?.clone(),
             is_damaged,
             may_abridge: protocol >= Protocol::V8 && !is_damaged && replica.lost.is_empty(),
+            logged_removals: replica.logged_removals()?,
             local_changes_since: end,
             requested_at: end,
             ..Self::default()
@@ -442,8 +445,11 @@ impl CatchUpClient {
             let sent = is_known.then(|| state.entries.clone());
             state = replica.without_removed(state)?;
             self.has_sent_removed |= matches!(sent, Some(sent) if sent != state.entries);
+            let key = replica.key(&pattern);
+            for event in self.logged_removals.get(&key).into_iter().flatten() {
+                state.entries.apply_removals(event);
+            }
             if state.entries.is_empty() {
-                let key = replica.key(&pattern);
                 self.result.patterns.insert(key, Theirs::Nothing);
                 return Ok(());
             }

@@ -453,7 +453,7 @@ impl Server {
     /// Queues the state of a pattern for sending, and returns about how many bytes were read.
     fn read_state(&mut self, replica: &AnyReplica, wanted: &RequestedState) -> Result<usize> {
         let pending = &mut self.pending;
-        if replica.lost.contains_key(&wanted.key) {
+        if replica.has_lost_entries(&wanted.key)? {
             pending.lost.push(wanted.key);
             return Ok(0);
         }
@@ -473,12 +473,8 @@ impl Server {
         } else {
             Places::default()
         };
-        let Some(contents) = unless_damaged(replica.contents(&pattern, &places))? else {
-            // Report the pattern as lost instead of failing, so that the peer still gets the
-            // others.
-            pending.lost.push(wanted.key);
-            return Ok(0);
-        };
+        // The client may have the others. If not, it treats the pattern as lost.
+        let contents = replica.readable_contents(&pattern, &places)?;
 
         let mut state = State {
             pattern,

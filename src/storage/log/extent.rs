@@ -68,6 +68,16 @@ impl Log {
         self.is_start_recorded
     }
 
+    /// The start of the first file that existed when the log was opened, or was created since.
+    pub fn first_file(&self) -> io::Result<Position> {
+        Ok(self
+            .files
+            .list()?
+            .into_keys()
+            .next()
+            .unwrap_or(self.start()))
+    }
+
     /// Makes the log begin no later than at `start`, with a gap if its first file does.
     pub fn begin_by(&mut self, start: Position) {
         self.needed_from = start.min(self.start());

@@ -29,7 +29,6 @@ use crate::ui::terminal::say;
 pub fn status(source: &Source, cli: &Cli) -> Result<()> {
     let store = source.open(cli)?;
     let mut status = store.status()?;
-    let damage = store.maintenance().known_damage()?;
     let peers_result = default_if(ErrorKind::NotConnected, store.cluster().peers().map(Some));
     let peers = default_if_offline(peers_result.clone())?;
     if let Err(error) = &peers_result {
@@ -62,7 +61,7 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
             "read_only": status.is_read_only,
             "log_bytes": status.log_bytes,
             "write_failure": status.write_failure,
-            "damage": damage,
+            "damage": store.maintenance().known_damage()?,
             "connected": peers.is_some(),
             "revoked": revoked_id.is_some(),
             "spaces": status.spaces.iter().map(row).collect::<Value>(),
@@ -88,12 +87,7 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
             bytes(status.log_bytes)
         )?;
     }
-    if let Some(failure) = status.write_failure {
-        say!("the last write failed: {failure}");
-    }
-    for problem in damage {
-        say!("{problem}");
-    }
+    report_failures(&store, status.write_failure.as_deref())?;
 
     let is_internal = |space: &SpaceStatus| space.name.feed_target().is_some() && space.lost == 0;
     status
@@ -137,6 +131,16 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
     }
     for overdue in overdue {
         say!("warning: {overdue}");
+    }
+    Ok(())
+}
+
+fn report_failures(store: &Store, write_failure: Option<&str>) -> Result<()> {
+    if let Some(failure) = write_failure {
+        say!("the last write failed: {failure}");
+    }
+    for problem in store.maintenance().known_damage()? {
+        say!("{problem}");
     }
     Ok(())
 }

@@ -61,6 +61,7 @@ fn a_conflicted_copy_is_reported_and_its_writes_can_be_recovered() {
 
     // The steps that the warning gives.
     copy(&desk, &recovery);
+    fs::remove_file(recovery.join("log/next")).unwrap();
     for entry in fs::read_dir(recovery.join("log")).unwrap() {
         let path = entry.unwrap().path();
         if path.extension() == Some("log".as_ref()) && !path.ends_with(CONFLICTED) {

@@ -39,8 +39,8 @@ pub struct Cli {
     /// Use only this shared memory, or "personal"
     ///
     /// Without this option, `search`, `recall`, `mcp`, `open`, `serve`, `exchange`, `remote`,
-    /// `status` and a plain `sync` cover all memories, and other commands use the personal one. See
-    /// `share`.
+    /// `status`, `verify` and a plain `sync` cover all memories, and other commands use the
+    /// personal one. See `share`.
     #[arg(long, global = true, value_name = "NAME", help_heading = GLOBAL)]
     pub memory: Option<String>,
     /// Print one JSON object per line instead of a table

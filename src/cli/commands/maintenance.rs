@@ -12,7 +12,7 @@ use consilience::platform::Visibility;
 use consilience::{Damage, ErrorKind, Loaded, Maintenance, Space, Store};
 use consilience_memory::backup::{self, Backup};
 use consilience_memory::semantic::preserving_embeddings;
-use consilience_memory::sharing::{self, SharedMemories, SharedMemory};
+use consilience_memory::sharing::{self, Listed, SharedMemories, SharedMemory};
 use consilience_memory::support::files::{display_name, replace_with};
 use consilience_memory::support::text::{bytes, unknown_fields_warning};
 use consilience_memory::support::time::date;
@@ -24,6 +24,7 @@ use self::overwrite::Differences;
 use crate::failure::{Code, Context, Failure, Result, ensure};
 use crate::options::Cli;
 use crate::stores::selected::{self, command};
+use crate::stores::shared::covered;
 use crate::stores::source::{Source, open, open_or_create, report_other_spaces, space};
 use crate::stores::upload;
 use crate::ui::input;
@@ -310,7 +311,8 @@ pub fn verify(cli: &Cli) -> Result<()> {
     let store = open(cli)?;
     let damage = with_progress("verifying the store", || store.maintenance().verify())?;
     let files = damaged_files(&store, cli)?;
-    report(&store, &damage, &files, cli)?;
+    let memories = verify_shared_memories(&store, cli)?;
+    report(&store, &damage, &files, &memories, cli)?;
     let repair = command("repair", cli);
     if damage.records > 0 {
         say!("run `{repair}` to remove the damaged records");
@@ -324,7 +326,61 @@ pub fn verify(cli: &Cli) -> Result<()> {
         let count = damage.index_mismatches;
         say!("the index differs from the log for {count} patterns: run `{repair}`");
     }
-    ensure(damage.is_empty() && files.is_empty(), "")
+    ensure(
+        damage.is_empty() && files.is_empty() && memories.is_empty(),
+        "",
+    )
+}
+
+/// Verifies the attached memories that the command covers. Reports those that fail, and returns
+/// their names.
+fn verify_shared_memories(store: &Store, cli: &Cli) -> Result<Vec<String>> {
+    let Some(memories) = covered(store, cli)? else {
+        return Ok(Vec::new());
+    };
+    // `damaged_files` decides whether the cause is damage. The list may belong to another user.
+    let listed = memories.list().unwrap_or_else(|error| {
+        say!("warning: the shared memories were not verified: {error}");
+        Vec::new()
+    });
+
+    let mut failed = Vec::new();
+    for memory in listed.into_iter().filter(|memory| memory.is_attached) {
+        if let Err(failure) = verify_shared_memory(&memory, cli) {
+            let name = memory.name;
+            let [verify, repair] =
+                ["verify", "repair"].map(|verb| cli.hint_for_memory(&name, verb));
+            say!("shared memory \"{name}\": {failure}. Run `{verify}` for details, or `{repair}`");
+            failed.push(name);
+        }
+    }
+    Ok(failed)
+}
+
+fn verify_shared_memory(memory: &Listed, cli: &Cli) -> Result<()> {
+    let Listed {
+        name, directory, ..
+    } = memory;
+    let has_log = directory
+        .join("log")
+        .read_dir()
+        .is_ok_and(|mut files| files.next().is_some());
+    let store = match Store::options().shared().create(false).open(directory) {
+        // A memory that another of the user's machines has attached gets its store on first use.
+        Err(error) if error.kind() == ErrorKind::NoStore && !has_log => {
+            let sync = cli.hint_for_memory(name, "sync");
+            say!("warning: the shared memory \"{name}\" has no data on this machine: run `{sync}`");
+            return Ok(());
+        }
+        store => store?,
+    };
+
+    let damage = with_progress("verifying a shared memory", || store.maintenance().verify())?;
+    let files = damaged_own_files(&store, directory)?;
+    ensure(
+        damage.is_empty() && files.is_empty(),
+        "its store is damaged",
+    )
 }
 
 pub fn repair(accept_loss: bool, cli: &Cli) -> Result<()> {
@@ -346,7 +402,7 @@ pub fn repair(accept_loss: bool, cli: &Cli) -> Result<()> {
 
     let damage = with_progress("repairing the store", || store.maintenance().repair())?;
     let files = damaged_files(&store, cli)?;
-    report(&store, &damage, &files, cli)?;
+    report(&store, &damage, &files, &[], cli)?;
     if !damage.lost.is_empty() {
         settle_loss(&store, &damage, accept_loss, cli)?;
     }
@@ -378,12 +434,22 @@ fn damaged_files(store: &Store, cli: &Cli) -> Result<BTreeMap<PathBuf, String>> 
     // Reading the list of memories restores its file from the replicated copy, if there is one.
     let _ = SharedMemories::new(store, directory).list();
 
-    let of_network = store.cluster().damaged_files().into_iter();
-    // A shared memory also depends on the list and the bindings in the personal store.
-    let of_memories = sharing::damaged_files(cli.personal_store()?)
+    let mut files = damaged_own_files(store, directory)?;
+    // A shared memory also depends on the lists and the bindings in the personal store.
+    let personal = cli.personal_store()?;
+    let lists = sharing::damaged_files(personal)
         .into_iter()
-        .chain(ImportLedger::open(store, directory)?.damaged_files())
-        .chain(remotes::damaged_file(cli.personal_store()?))
+        .chain(remotes::damaged_file(personal));
+    files.extend(lists.map(|(path, error)| (path, error.to_string())));
+    Ok(files)
+}
+
+/// The part of [`damaged_files`] that concerns only the store in `directory`.
+fn damaged_own_files(store: &Store, directory: &Path) -> Result<BTreeMap<PathBuf, String>> {
+    let of_network = store.cluster().damaged_files().into_iter();
+    let of_memories = ImportLedger::open(store, directory)?
+        .damaged_files()
+        .into_iter()
         .chain(remotes::damaged_state_files(directory))
         .chain(Following::of(directory).damaged_file())
         .chain(web::damaged_token_file(directory));
@@ -397,6 +463,7 @@ fn report(
     store: &Store,
     damage: &Damage,
     files: &BTreeMap<PathBuf, String>,
+    memories: &[String],
     cli: &Cli,
 ) -> Result<()> {
     let described = store.maintenance().known_damage()?;
@@ -413,6 +480,9 @@ fn report(
         }
         if !files.is_empty() {
             report["damaged_files"] = files.keys().map(|path| path.to_string_lossy()).collect();
+        }
+        if !memories.is_empty() {
+            report["damaged_memories"] = memories.into();
         }
         return cli.line(&report, "");
     }

@@ -1,5 +1,7 @@
 //! Small JSON files that several processes share, and the locks that serialize their changes.
 
+mod checksum;
+
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::marker::PhantomData;
@@ -12,6 +14,7 @@ use consilience::platform;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::checksum::Checksum;
 use super::files::{ensure_private_directory, replace};
 use crate::error::{Context, Error, Result};
 
@@ -20,6 +23,7 @@ pub struct StateFile<T> {
     path: PathBuf,
     /// What the user can do if the file is damaged.
     remedy: &'static str,
+    checksum: Option<Checksum>,
     content: PhantomData<T>,
 }
 
@@ -28,7 +32,22 @@ impl<T: Serialize + DeserializeOwned + Default> StateFile<T> {
         Self {
             path,
             remedy,
+            checksum: None,
             content: PhantomData,
+        }
+    }
+
+    /// Refers to the file `directory/name` of a store, for settings that decide where facts go.
+    /// Reading it fails if it was deleted, or replaced with an older copy.
+    pub fn with_checksum(
+        store_directory: &Path,
+        directory: &str,
+        name: &str,
+        remedy: &'static str,
+    ) -> Self {
+        Self {
+            checksum: Some(Checksum::new(store_directory, directory, name)),
+            ..Self::new(store_directory.join(directory).join(name), remedy)
         }
     }
 
@@ -36,23 +55,63 @@ impl<T: Serialize + DeserializeOwned + Default> StateFile<T> {
         &self.path
     }
 
-    /// Parses the file, or returns the default value if it is missing.
+    /// Parses the file, or returns the default value if it is missing. Fails if that contradicts
+    /// its checksum.
+    ///
+    /// The first read after a crash, or after a write of an earlier version, records the checksum.
+    /// It does not wait for the lock.
     pub fn read(&self) -> Result<T> {
-        use io::ErrorKind::{NotADirectory, NotFound};
-        let bytes = match fs::read(&self.path) {
-            Err(error) if matches!(error.kind(), NotFound | NotADirectory) => {
-                return Ok(T::default());
-            }
-            bytes => bytes.context(self.path.display())?,
+        let Some(checksum) = &self.checksum else {
+            return self.read_unchecked();
         };
-        let parsed = serde_json::from_slice(&bytes).map_err(io::Error::from);
+        let snapshot = checksum.read(&self.path)?;
+        let value = self.parse(snapshot.content.as_deref())?;
+
+        if let Some(content) = snapshot.unrecorded()
+            && let Err(error) = self.record(checksum, content)
+        {
+            // The store may be read-only, or its disk full. The next read tries again.
+            tracing::debug!(%error, "cannot update {}", checksum.path().display());
+        }
+        Ok(value)
+    }
+
+    /// Like [`StateFile::read`], but ignores the checksum, so the value may be outdated.
+    pub fn read_unchecked(&self) -> Result<T> {
+        self.parse(read_if_present(&self.path)?.as_deref())
+    }
+
+    fn parse(&self, content: Option<&[u8]>) -> Result<T> {
+        let Some(content) = content else {
+            return Ok(T::default());
+        };
+        let parsed = serde_json::from_slice(content).map_err(io::Error::from);
         let parsed = parsed.context(format_args!("{} is damaged", self.path.display()));
-        parsed.map_err(|error| error.with_hint(self.remedy))
+        parsed.map_err(|error| match self.checksum.as_ref().map(Checksum::path) {
+            Some(path) if path.exists() => {
+                error.with_hint(&format!("delete {}, then {}", path.display(), self.remedy))
+            }
+            _ => error.with_hint(self.remedy),
+        })
+    }
+
+    /// Records the checksum of `content`, unless the file is locked or has changed.
+    fn record(&self, checksum: &Checksum, content: &[u8]) -> Result<()> {
+        let _held = HELD.read();
+        if let Some(_lock) = DirectoryLock::try_acquire(self.directory())?
+            && read_if_present(&self.path)?.as_deref() == Some(content)
+        {
+            checksum.write(&self.path, &String::from_utf8_lossy(content))?;
+        }
+        Ok(())
     }
 
     /// Replaces the file. The caller must hold the lock of its directory.
     pub fn write(&self, value: &T) -> Result<()> {
-        write_json(&self.path, value)
+        match &self.checksum {
+            Some(checksum) => checksum.write(&self.path, &to_json(value)?),
+            None => write_json(&self.path, value),
+        }
     }
 
     /// Waits for the lock of the file's directory, which is created if necessary.
@@ -96,8 +155,19 @@ impl<T: Serialize + DeserializeOwned + Default> StateFile<T> {
 
 /// Atomically replaces a file, which only its owner can read.
 pub fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
-    let text = serde_json::to_string_pretty(value).map_err(io::Error::from)?;
-    replace(path, &text).context(path.display())
+    replace(path, &to_json(value)?).context(path.display())
+}
+
+fn to_json(value: &impl Serialize) -> io::Result<String> {
+    Ok(serde_json::to_string_pretty(value)?)
+}
+
+fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>> {
+    use io::ErrorKind::{NotADirectory, NotFound};
+    match fs::read(path) {
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(None),
+        content => content.map(Some).context(path.display()),
+    }
 }
 
 /// Creates a directory that only its owner can access, unless it exists. Its parent must exist.

@@ -30,6 +30,8 @@ use crate::graph::pattern::{Kind, text};
 use crate::graph::secrets::{find_secret, labelled};
 use crate::support::state_files::{DirectoryLock, StateFile};
 
+/// The directory in a store for the state and its lock.
+const DIRECTORY: &str = "following";
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The setting of a personal store to follow the notes of Claude Code on this machine.
@@ -170,7 +172,7 @@ impl Following {
     /// Imports what has changed, and returns the number of new facts. Does nothing without consent,
     /// or while another process is importing. A directory that fails does not stop the others.
     pub fn import(&self, store: &Store) -> Result<usize> {
-        if !self.file().path().exists() {
+        if !self.is_enabled()? {
             return Ok(0);
         }
         let Some(_lock) = DirectoryLock::try_acquire(&self.directory())? else {
@@ -325,12 +327,12 @@ impl Following {
     }
 
     fn directory(&self) -> PathBuf {
-        self.store_directory.join("following")
+        self.store_directory.join(DIRECTORY)
     }
 
     fn file(&self) -> StateFile<State> {
         let remedy = "delete the file and run `consilience setup --follow` again";
-        StateFile::new(self.directory().join("state.json"), remedy)
+        StateFile::with_checksum(&self.store_directory, DIRECTORY, "state.json", remedy)
     }
 }
 

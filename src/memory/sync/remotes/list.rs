@@ -152,7 +152,7 @@ impl Mirrored for List {
 
     fn file(directory: &Path) -> StateFile<Self> {
         let remedy = "delete the file and add each remote again";
-        StateFile::new(directory.join(DIRECTORY).join("list.json"), remedy)
+        StateFile::with_checksum(directory, DIRECTORY, "list.json", remedy)
     }
 
     fn merged(&self, versions: Vec<(&str, &Entry)>) -> Self {

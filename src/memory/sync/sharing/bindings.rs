@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::registry::DIRECTORY;
 use crate::graph::workspace::git::Repository;
 use crate::support::state_files::StateFile;
 
@@ -17,9 +18,9 @@ use crate::support::state_files::StateFile;
 pub struct Bindings(BTreeMap<PathBuf, String>);
 
 impl Bindings {
-    pub fn file(directory: &Path) -> StateFile<Self> {
+    pub fn file(personal_directory: &Path) -> StateFile<Self> {
         let remedy = "delete the file and bind each directory again";
-        StateFile::new(directory.join("bindings.json"), remedy)
+        StateFile::with_checksum(personal_directory, DIRECTORY, "bindings.json", remedy)
     }
 
     pub fn bind(&mut self, path: &Path, id: &str) {

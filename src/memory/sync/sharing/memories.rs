@@ -14,7 +14,7 @@ use super::bindings::Bindings;
 use super::members::Member;
 use super::mirrored::Mirrored;
 use super::names::{self, PERSONAL, check_member_name, check_name};
-use super::registry::{self, Registry};
+use super::registry::Registry;
 use super::shared_memory::SharedMemory;
 use crate::error::{Context, Error, ErrorKind, Result, ensure, require};
 use crate::support::state_files::write_json;
@@ -339,19 +339,19 @@ impl SharedMemories {
 
     fn change_bindings<T>(&self, change: impl FnOnce(&mut Bindings) -> T) -> Result<T> {
         self.registry.check_personal()?;
-        Bindings::file(self.registry.directory()).update(change)
+        Bindings::file(self.personal_directory()).update(change)
     }
 
     /// Returns the directories that are bound to the memory with this id.
     pub fn bound_directories(&self, id: &str) -> Result<Vec<PathBuf>> {
-        Ok(Bindings::file(self.registry.directory())
+        Ok(Bindings::file(self.personal_directory())
             .read()?
             .directories(id))
     }
 
     /// Returns the attached memory that `directory`, or its nearest ancestor, is bound to.
     pub fn bound_to(&self, directory: &Path) -> Result<Option<Listed>> {
-        let bindings = Bindings::file(self.registry.directory()).read()?;
+        let bindings = Bindings::file(self.personal_directory()).read()?;
         let path = fs::canonicalize(directory).unwrap_or_else(|_| directory.into());
         let Some(id) = bindings.memory_of(&path) else {
             return Ok(None);
@@ -380,10 +380,10 @@ impl SharedMemories {
 }
 
 /// Checks the list of memories and the bindings of the personal store in `directory`. Returns each
-/// damaged file, with an error that says what to do about it. Changes nothing.
+/// damaged file, with an error that says what to do about it. Repairs nothing.
 pub fn damaged_files(directory: &Path) -> Vec<(PathBuf, Error)> {
     let list = Attachments::file(directory).damage();
-    let bindings = Bindings::file(&directory.join(registry::DIRECTORY)).damage();
+    let bindings = Bindings::file(directory).damage();
     list.into_iter().chain(bindings).collect()
 }
 

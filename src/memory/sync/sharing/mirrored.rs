@@ -36,11 +36,11 @@ pub trait Mirrored: Clone + PartialEq + Default + Serialize + DeserializeOwned {
     fn read(personal: &Store, directory: &Path) -> Result<Self> {
         Self::file(directory).remove_leftovers();
         let replicated = ReplicatedList::read(personal, directory)?;
-        let local: Self = local_copy(directory, replicated.as_ref())?;
+        let (local, is_intact) = local_copy::<Self>(directory, replicated.as_ref())?;
         let merged = merge(&local, replicated.as_ref());
 
         let is_published = replicated.is_none_or(|list| list.contains(&merged.for_others()));
-        let is_current = is_published && merged == local;
+        let is_current = is_intact && is_published && merged == local;
         if !is_current && let Err(error) = Self::update(personal, directory, |_| Ok(())) {
             // The store may be read-only, or its disk full. The next read tries again.
             tracing::debug!(%error, "cannot update {}", Self::file(directory).path().display());
@@ -57,14 +57,14 @@ pub trait Mirrored: Clone + PartialEq + Default + Serialize + DeserializeOwned {
         let file = Self::file(directory);
         let _lock = file.lock()?;
         let replicated = ReplicatedList::read(personal, directory)?;
-        let local: Self = local_copy(directory, replicated.as_ref())?;
+        let (local, is_intact) = local_copy::<Self>(directory, replicated.as_ref())?;
         let mut list = merge(&local, replicated.as_ref());
         let result = change(&mut list)?;
 
         // Read again, because `change` may have replaced the cluster key.
         let replicated = ReplicatedList::read(personal, directory)?;
         let list = merge(&list, replicated.as_ref());
-        if list != local {
+        if !is_intact || list != local {
             file.write(&list)?;
         }
         if let Some(replicated) = replicated {
@@ -74,13 +74,20 @@ pub trait Mirrored: Clone + PartialEq + Default + Serialize + DeserializeOwned {
     }
 }
 
+/// Returns the content of the file, and whether the file is intact.
 fn local_copy<L: Mirrored>(
     directory: &Path,
     replicated: Option<&ReplicatedList<L::Entry>>,
-) -> Result<L> {
+) -> Result<(L, bool)> {
     match (L::read_local(directory), replicated) {
-        (Err(_), Some(list)) if L::IS_FULLY_REPLICATED && !list.is_empty() => Ok(L::default()),
-        (local, _) => local,
+        (Err(_), Some(list)) if L::IS_FULLY_REPLICATED && !list.is_empty() => {
+            // Merging an older copy is harmless, and the file may have unpublished entries.
+            Ok((
+                L::file(directory).read_unchecked().unwrap_or_default(),
+                false,
+            ))
+        }
+        (local, _) => Ok((local?, true)),
     }
 }
 

@@ -74,7 +74,7 @@ impl Mirrored for Attachments {
 
     fn file(directory: &Path) -> StateFile<Self> {
         let remedy = "delete the file and join each memory again, which keeps its data";
-        StateFile::new(directory.join(DIRECTORY).join("attached.json"), remedy)
+        StateFile::with_checksum(directory, DIRECTORY, "attached.json", remedy)
     }
 
     fn read_local(directory: &Path) -> Result<Self> {

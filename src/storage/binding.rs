@@ -57,10 +57,6 @@ impl Binding {
         position: Position,
         log: &Log,
     ) -> io::Result<bool> {
-        if log.is_start_recorded() && overlooks_missing_start(index, log)? {
-            return Ok(true);
-        }
-
         let is_explained_by_damage = match self {
             Self::Matches(_) => return Ok(false),
             Self::Differs(ranges) => {
@@ -95,9 +91,9 @@ impl Binding {
     }
 }
 
-/// Whether the first log files are missing, and the index has seen neither them nor their absence.
-/// An earlier version builds such an index, in which the lost patterns look removed.
-fn overlooks_missing_start(index: &dyn Index, log: &Log) -> io::Result<bool> {
+/// Whether the first log files are missing, and the fingerprint shows neither them nor the gap.
+/// An earlier version may have built such an index since, in which lost patterns look removed.
+pub fn overlooks_missing_start(index: &dyn Index, log: &Log) -> io::Result<bool> {
     let first_file = log.first_file()?;
     if first_file == log.start() {
         return Ok(false);

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use crdts::CmRDT;
 
-use super::binding::{Binder, Binding, has_all_events};
+use super::binding::{Binder, Binding, has_all_events, overlooks_missing_start};
 use super::blocks::{PatternRows, repair_torn_patterns};
 use super::deltas;
 use super::drops::{self, DroppedSpace, Drops};
@@ -207,16 +207,8 @@ impl Disk {
             position = None;
         }
         if let Some(indexed) = position
-            && !disk.log.is_start_recorded()
-            && lacks_first_file(&disk.reader, indexed, &disk.log).unwrap_or(false)
-            && has_all_events(&**index, indexed, &disk.log).unwrap_or(false)
-        {
-            // How much is missing is unknown.
-            disk.log.begin_by(disk.log.start() - 1);
-            disk.binder = Binder::default();
-        }
-        if let Some(indexed) = position
-            && binding.requires_rebuild(&**index, indexed, &disk.log)?
+            && (!disk.agree_on_start(indexed)?
+                || binding.requires_rebuild(&*disk.reader.index, indexed, &disk.log)?)
         {
             position = None;
         }
@@ -235,6 +227,26 @@ impl Disk {
         disk.load(None)?;
         disk.rebuild = (disk.unindexed > 0).then(|| Rebuild::new(cause, disk.unindexed));
         Ok(disk)
+    }
+
+    /// Compares the start of the log with an index at `position`, where an earlier version may have
+    /// left either one unaware of a missing file. Returns whether the index can be kept.
+    fn agree_on_start(&mut self, position: Position) -> io::Result<bool> {
+        let index = &*self.reader.index;
+        let is_suspect = overlooks_missing_start(index, &self.log)?;
+        if !is_suspect && self.log.is_start_recorded() {
+            return Ok(true);
+        }
+
+        let needs_earlier_file = lacks_first_file(&self.reader, position, &self.log)
+            .unwrap_or(false)
+            && has_all_events(index, position, &self.log).unwrap_or(false);
+        if needs_earlier_file {
+            // How much is missing may be unknown.
+            self.log.begin_by(self.log.first_file()? - 1);
+            self.binder = Binder::default();
+        }
+        Ok(needs_earlier_file || !is_suspect)
     }
 
     fn repair_torn_patterns(&self, position: Position) -> io::Result<()> {

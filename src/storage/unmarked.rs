@@ -16,22 +16,23 @@ use crate::model::Key;
 use crate::replica::{Position, Record};
 
 /// Whether the index of `reader`, which reflects the log up to `position`, needs records before the
-/// start of the log. Reads the whole log, unless it starts at 0.
+/// first file. Reads the whole log, unless it starts at 0.
 pub fn lacks_first_file(reader: &Reader, position: Position, log: &Log) -> io::Result<bool> {
-    if log.start() == 0 || position < log.start() {
+    let start = log.first_file()?;
+    if start == 0 || position < start {
         return Ok(false);
     }
-    let mut spaces = read_start_records(log, log.start())?.spaces;
+    let mut spaces = read_start_records(log, start)?.spaces;
 
     // The patterns whose state is in the log, or may have changed since the index was written.
     let mut explained: BTreeMap<u16, BTreeSet<Key>> = BTreeMap::new();
-    for scanned in log.records(log.start()) {
+    for scanned in log.records(start) {
         let (at, Some(raw)) = scanned? else {
             // The log needs a repair in any case.
             return Ok(false);
         };
         if let Some(drops) = Drops::from_record(&raw) {
-            spaces.retain(|number, _| !drops.is_retired(*number, log.start()));
+            spaces.retain(|number, _| !drops.is_retired(*number, start));
         }
         let Some((name, _)) = spaces.get(&raw.space) else {
             continue;
@@ -55,7 +56,7 @@ pub fn lacks_first_file(reader: &Reader, position: Position, log: &Log) -> io::R
             {
                 let mut places = pattern.contents.values();
                 let mut entries = pattern.entries.iter();
-                is_missing |= places.any(|place| place.record < log.start())
+                is_missing |= places.any(|place| place.record < start)
                     || entries.any(|(dot, _)| dot.counter <= earlier.get(&dot.actor));
             }
             Ok(!is_missing)

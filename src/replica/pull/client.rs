@@ -198,7 +198,11 @@ impl Client {
             ) => {
                 for received in self.peer.states(&pieces) {
                     match received? {
-                        Received::Whole(state) => has_diverged |= !replica.restore_lost(state)?,
+                        Received::Whole(state) => {
+                            // A catch-up would not get the contents that the peer has lost too.
+                            let is_usable = state.check_all_contents().is_ok();
+                            has_diverged |= !replica.restore_lost(state)? && is_usable;
+                        }
                         Received::Abridged(..) => return Err(UNEXPECTED),
                         Received::TooLarge(_) => {}
                     }

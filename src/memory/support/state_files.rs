@@ -1,6 +1,7 @@
 //! Small JSON files that several processes share, and the locks that serialize their changes.
 
 mod checksum;
+mod plain;
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -15,7 +16,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::checksum::Checksum;
-use super::files::{ensure_private_directory, replace};
+pub use self::plain::{ensure_directory, write_json};
+use self::plain::{read_if_present, to_json};
 use crate::error::{Context, Error, Result};
 
 /// A JSON file that only its owner can read. It is replaced atomically, so readers need no lock.
@@ -151,28 +153,6 @@ impl<T: Serialize + DeserializeOwned + Default> StateFile<T> {
             _ => Some((self.path, error)),
         }
     }
-}
-
-/// Atomically replaces a file, which only its owner can read.
-pub fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
-    replace(path, &to_json(value)?).context(path.display())
-}
-
-fn to_json(value: &impl Serialize) -> io::Result<String> {
-    Ok(serde_json::to_string_pretty(value)?)
-}
-
-fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>> {
-    use io::ErrorKind::{NotADirectory, NotFound};
-    match fs::read(path) {
-        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(None),
-        content => content.map(Some).context(path.display()),
-    }
-}
-
-/// Creates a directory that only its owner can access, unless it exists. Its parent must exist.
-pub fn ensure_directory(path: &Path) -> Result<()> {
-    ensure_private_directory(path).context(path.display())
 }
 
 /// Each lock that other processes may wait for holds this for reading.

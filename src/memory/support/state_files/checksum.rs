@@ -13,7 +13,7 @@ use std::{fs, io};
 
 use consilience::platform;
 
-use super::{ensure_directory, read_if_present, write_json};
+use super::plain::{ensure_directory, read_if_present, write_json};
 use crate::error::{Context, Error, Result};
 use crate::support::files::replace;
 

@@ -270,6 +270,10 @@ impl<S: Storage + ?Sized> Replica<S> {
         if let Some(lost) = self.lost.get(&key) {
             let mut versions = Versions::clone(&lost.versions);
             versions.apply(event.dot.clone().into());
+            debug_assert!(
+                matches!(rows.last(), Some(IndexChange::Pattern(..))),
+                "a lost pattern is replaced as a whole"
+            );
             let lost = match rows.last() {
                 _ if has_lost_entries => {
                     Some(self.lost_with_random_digest(Some(event.pattern.clone()), versions))

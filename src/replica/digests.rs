@@ -59,6 +59,7 @@ impl Digests {
         for key in self.stale_keys() {
             self.get(&key, storage)?;
         }
+        debug_assert!(self.stale.borrow().is_empty());
         Ok(self.tree.borrow())
     }
 

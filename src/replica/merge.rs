@@ -67,6 +67,10 @@ impl<S: Storage + ?Sized> Replica<S> {
             .actor
             .filter(|own| is_known(own) && is_known(&own.engine_actor()));
 
+        debug_assert!(
+            !self.is_merging() && self.merge_record.is_none(),
+            "one merge at a time"
+        );
         self.merge = Some(Merge {
             record: position,
             next: Key::default(),
@@ -139,6 +143,7 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// Completes a merge by joining the peer's version vector into the local one.
     fn adopt_versions(&mut self, catch_up: &CatchUp, rows: &mut Batch) {
+        debug_assert!(!self.is_merging(), "versions are adopted in the last step");
         let versions = Arc::new(self.versions_after_merge(catch_up));
         for (key, lost) in self.lost.clone() {
             // The peer has the same digest, so none of its events changes the lost entries.

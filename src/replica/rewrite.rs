@@ -222,6 +222,10 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Appends a snapshot of a pattern. If any content is unreadable, such as the embedding, the
     /// pattern is marked as lost until a peer restores it.
     fn write_snapshot(&mut self, key: Key) -> Result<()> {
+        debug_assert!(
+            !self.is_merging(),
+            "in a replay, the snapshot would undo the merge"
+        );
         let mut lost = self.lost.get(&key).cloned();
         let mut state = None;
         // An error here means that the index is damaged. The log is intact, so nothing is marked as

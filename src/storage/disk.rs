@@ -649,6 +649,11 @@ impl Disk {
     }
 
     fn apply_to_index(&self, mut batch: Batch) -> io::Result<()> {
+        debug_assert_eq!(
+            self.log.unsynced(),
+            0,
+            "the index would be ahead of the log"
+        );
         let rest = split_off_restorations(&mut batch);
         if self.has_blocks && batch.keys().any(|key| rows::is_block(key)) {
             self.reader.change_blocks(|index| index.apply(&batch))?;
@@ -713,6 +718,7 @@ impl Disk {
 
     /// Ends a replay, and records durably that the index covers the whole log.
     pub fn end_replay(&mut self) -> io::Result<()> {
+        debug_assert!(self.replayed_from.is_some(), "no replay has begun");
         self.replayed_from = None;
         self.starts_after_damage.clear();
         self.commit()?;

@@ -424,6 +424,10 @@ impl Log {
 
     /// Truncates the log at `end`.
     fn cut(&mut self, end: Position) -> io::Result<()> {
+        debug_assert!(
+            self.buffer.is_empty(),
+            "buffered records depend on their position"
+        );
         self.files.cut(end)?;
         self.synced = end;
         self.must_truncate_tail = false;
@@ -433,6 +437,10 @@ impl Log {
     /// Rotates to a new file, so that the current one can be deleted later. Call it after
     /// [`Log::sync`].
     pub fn start_file(&mut self) -> io::Result<()> {
+        debug_assert!(
+            self.buffer.is_empty(),
+            "a file is durable before the next begins"
+        );
         if !self.starts.contains(&self.synced) {
             self.files.create(self.synced)?;
             self.starts.insert(self.synced);

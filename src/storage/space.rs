@@ -91,6 +91,7 @@ impl SpaceStorage {
 
     /// Reads the hash of an event from the index. Its sequence number must not be 0.
     pub fn indexed_hash(&self, dot: &Dot) -> io::Result<Hash4> {
+        debug_assert!(dot.counter > 0);
         let key = events_key(self.number, dot.actor, dot.counter);
         lock(&self.disk).read_events(&key, |events| events.hash(dot.counter))
     }

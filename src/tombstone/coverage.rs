@@ -87,6 +87,10 @@ impl TombstoneIndex {
             let verdict = verdicts
                 .entry(tombstones.clone())
                 .or_insert_with(|| self.judge(&tombstones, related, candidate).verdict);
+            debug_assert!(
+                *verdict != Verdict::Unaffected,
+                "its tombstones are in force"
+            );
             let suspect = Suspect {
                 pattern: pattern.clone(),
                 verdict: *verdict,

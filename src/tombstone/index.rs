@@ -121,6 +121,12 @@ impl TombstoneIndex {
 
     /// Decodes a tombstone whose id follows all others. `threshold` is that of the space.
     fn push(&mut self, pattern: &Arc<Pattern>, threshold: Threshold) {
+        debug_assert!(
+            self.all
+                .last()
+                .is_none_or(|last| last.pattern.id < pattern.id),
+            "tombstones are sorted by id"
+        );
         let record = Tombstone::read(pattern);
         if record.is_active() {
             add_postings(&mut self.by_episode, &record.removed, &pattern.id);

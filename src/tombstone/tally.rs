@@ -66,6 +66,10 @@ impl Tallies {
 
         let covers = index.covers(tombstones, &self.related);
         let covered = covers.iter().map(|cover| cover.patterns.len()).sum();
+        debug_assert!(
+            covered >= tally.covered,
+            "coverage only grows during a report"
+        );
         if is_first || covered != tally.covered {
             tally.covered = covered;
             tally.old.clear();

@@ -186,5 +186,6 @@ pub fn judge<'a>(
     if verdict == Verdict::Returned && !outweighs(new.len(), old.len()) {
         verdict = Verdict::Overruled;
     }
+    debug_assert!(old.is_disjoint(&new), "old evidence is never new");
     Judgement { verdict, old, new }
 }

@@ -266,6 +266,11 @@ impl WriterThread {
         // read has then seen no deletion.
         self.publish_drops();
         self.discard_caches(&names);
+        debug_assert_eq!(
+            lock(&self.disk).log().unsynced(),
+            0,
+            "a drop is durable before its rows go"
+        );
         lock(&self.disk).delete_rows(&numbers);
         self.reclaim_dropped();
         Ok(())

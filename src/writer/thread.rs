@@ -353,6 +353,11 @@ impl WriterThread {
 
     /// Publishes the committed state of the touched spaces, and wakes watchers.
     fn publish(&mut self) {
+        debug_assert_eq!(
+            lock(&self.disk).log().unsynced(),
+            0,
+            "readers only see durable changes"
+        );
         if self.is_fast_path() {
             // The Merkle trees are not built yet.
             self.touched_spaces.clear();
@@ -441,6 +446,11 @@ impl WriterThread {
     /// Delivers the outcome of a commit to listeners and callers.
     pub fn notify(&mut self, completions: Vec<Completion>, committed: &Result<()>) {
         if committed.is_ok() {
+            debug_assert_eq!(
+                lock(&self.disk).log().unsynced(),
+                0,
+                "only durable changes are announced"
+            );
             // Notify listeners first. They gossip the events to peers, which takes longer than
             // waking local callers.
             let listeners = lock(&self.shared.listeners);

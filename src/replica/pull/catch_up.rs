@@ -102,6 +102,10 @@ enum PendingRequest {
 
 impl CatchUpClient {
     pub fn new(replica: &mut AnyReplica, protocol: Protocol, is_damaged: bool) -> Result<Self> {
+        debug_assert!(
+            !replica.is_catching_up() && !replica.is_merging(),
+            "one catch-up at a time"
+        );
         let end = replica.storage.log_end();
         let lock = Arc::new(());
         replica.catch_up = Arc::downgrade(&lock);

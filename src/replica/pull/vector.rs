@@ -48,6 +48,7 @@ pub(super) struct Buckets(Vec<VersionRow>);
 impl Buckets {
     /// `rows` must be sorted by actor.
     pub fn new(rows: Vec<VersionRow>) -> Self {
+        debug_assert!(rows.is_sorted_by_key(|row| row.actor));
         Self(rows)
     }
 
@@ -75,6 +76,7 @@ pub(super) fn compare_buckets(
     mut rows: Vec<VersionRow>,
     digests: &[u8],
 ) -> Result<(Vec<u8>, Vec<VersionRow>)> {
+    debug_assert!(rows.is_sorted_by_key(|row| row.actor));
     let (theirs, rest) = digests.as_chunks::<8>();
     let count = theirs.len();
     if !rest.is_empty() || !(1..=BUCKETS_MAX).contains(&count) {

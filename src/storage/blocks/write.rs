@@ -126,6 +126,7 @@ impl PatternRows<'_> {
         head: &mut Head,
         updates: &mut Vec<Update>,
     ) -> io::Result<()> {
+        debug_assert!(edits.is_sorted());
         let ((first, _), _) = edits[0];
         let mut block = old.decode(first.as_bytes())?;
         let old_count = count_episodes(&block.pairs);
@@ -190,6 +191,7 @@ fn sorted_pairs(stored: &Stored) -> Vec<Pair<'_>> {
 /// A boundary is the beginning of an episode id. It stays only while a cited episode begins with
 /// it, so that a snapshot leaves nothing of an erased id. That also drops empty blocks.
 fn divide<'a>(mut pairs: &[Pair<'a>], old: &'a [EncodedBlock]) -> Vec<Block<'a>> {
+    debug_assert!(pairs.is_sorted());
     let mut blocks = Vec::new();
     let mut start: &[u8] = &[];
     for EncodedBlock { end, .. } in old {

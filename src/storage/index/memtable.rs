@@ -180,6 +180,10 @@ impl Shared {
         while let Some(rows) = self.freeze_when_due() {
             let result = flush(&rows, &*self.base);
             let mut buffer = lock(&self.buffer);
+            debug_assert!(
+                Arc::ptr_eq(&rows, &buffer.frozen),
+                "reads must see rows until they are written"
+            );
             if let Err(error) = result {
                 buffer.state = State::Failed(error);
                 self.changed.notify_all();

@@ -83,6 +83,7 @@ impl WriterThread {
 
     /// Begins a pass. `cut` must be the start of a log file, and no merge may be in progress.
     pub(super) fn begin_pass(&mut self, cut: Position, origin: Origin, span: Span) -> Result<()> {
+        debug_assert_eq!(lock(&self.disk).log().file_start(cut), cut);
         self.compaction.cursor = None;
         self.start_pass(cut, Stage::Preparing, origin, span, |replica| {
             Ok(replica.begin_rewrite(cut)?)

@@ -264,7 +264,6 @@ impl<S: Storage + ?Sized> Replica<S> {
     fn apply_event(&mut self, event: &Event, hash: Hash4, position: Position) -> Result<Batch> {
         let key = self.key(&event.pattern);
         let mut rows = Vec::new();
-        let has_lost_entries = self.has_lost_entries(&key)?;
         self.update_pattern(key, event, position, &mut rows)?;
         self.versions.apply(event.dot.clone().into());
         if let Some(lost) = self.lost.get(&key) {
@@ -275,10 +274,10 @@ impl<S: Storage + ?Sized> Replica<S> {
                 "a lost pattern is replaced as a whole"
             );
             let lost = match rows.last() {
-                _ if has_lost_entries => {
+                _ if !lost.lacks_only_contents() => {
                     Some(self.lost_with_random_digest(Some(event.pattern.clone()), versions))
                 }
-                Some(IndexChange::Pattern(_, Some(new))) => new.missing_contents(|| versions),
+                Some(IndexChange::Pattern(_, Some(new))) => new.missing_contents(),
                 _ => None,
             };
             self.set_lost(key, lost, &mut rows);

@@ -25,7 +25,7 @@ use super::error::Result;
 use super::pull::message::VersionRow;
 use super::pull::server::FORKS_MAX;
 use super::state::{Batch, Replica};
-use super::storage::{EventHashes, IndexChange, Position, Record, Storage, Stored};
+use super::storage::{EventHashes, IndexChange, Lost, Position, Record, Storage, Stored};
 use crate::model::codec::unique_dot;
 use crate::model::{Actor, Dot, Entries, Entry, Versions};
 
@@ -153,7 +153,12 @@ impl<S: Storage + ?Sized> Replica<S> {
             }
             // After a crash, or because of a dump, some events can have their new dots already.
             kept.merge(&old, |dot| self.has_applied(dot), |_| false);
-            self.set_pattern(key, Stored::new(&pattern, kept, contents), &mut rows);
+            let stored = Stored::new(&pattern, kept, contents);
+            let lacking = stored.as_ref().and_then(Stored::missing_contents);
+            self.set_pattern(key, stored, &mut rows);
+            if self.lost.get(&key).is_some_and(Lost::lacks_only_contents) {
+                self.set_lost(key, lacking, &mut rows);
+            }
         }
 
         for (key, mut lost) in self.lost.clone() {

@@ -147,7 +147,10 @@ impl<S: Storage + ?Sized> Replica<S> {
         let versions = Arc::new(self.versions_after_merge(catch_up));
         for (key, lost) in self.lost.clone() {
             // The peer has the same digest, so none of its events changes the lost entries.
-            if !catch_up.patterns.contains_key(&key) && key != DAMAGED_LOG {
+            if !catch_up.patterns.contains_key(&key)
+                && key != DAMAGED_LOG
+                && !lost.lacks_only_contents()
+            {
                 self.set_lost(
                     key,
                     Some(Lost {
@@ -253,9 +256,8 @@ impl<S: Storage + ?Sized> Replica<S> {
             }
         };
 
-        let has_lost_entries = self.has_lost_entries(&key)?;
-        if has_lost_entries
-            && !includes(&catch_up.versions, &self.lost[&key].versions)
+        if let Some(lost) = self.lost.get(&key)
+            && !includes(&catch_up.versions, &lost.versions)
             && Rule::Superset.holds()
         {
             return self.merge_lost(key, catch_up, rows);
@@ -274,13 +276,10 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
 
         let theirs = state.map(|state| state.entries).unwrap_or_default();
-        let lost = self.lost.get(&key).filter(|_| has_lost_entries);
-        self.merge_entries(lost, &mut entries, &theirs, catch_up);
+        self.merge_entries(key, &mut entries, &theirs, catch_up);
         let stored = pattern.and_then(|pattern| Stored::new(&pattern, entries, contents));
         let lost = match &stored {
-            Some(stored) if self.lost.contains_key(&key) => {
-                stored.missing_contents(|| self.versions_after_merge(catch_up))
-            }
+            Some(stored) if self.lost.contains_key(&key) => stored.missing_contents(),
             _ => None,
         };
         self.set_pattern(key, stored, rows);
@@ -294,14 +293,8 @@ impl<S: Storage + ?Sized> Replica<S> {
         versions
     }
 
-    fn merge_entries(
-        &self,
-        lost: Option<&Lost>,
-        entries: &mut Entries,
-        theirs: &Entries,
-        catch_up: &CatchUp,
-    ) {
-        let lost = [lost, self.lost.get(&DAMAGED_LOG)];
+    fn merge_entries(&self, key: Key, entries: &mut Entries, theirs: &Entries, catch_up: &CatchUp) {
+        let lost = [key, DAMAGED_LOG].map(|key| self.lost.get(&key));
         let lost: Vec<&Lost> = lost.into_iter().flatten().collect();
         if catch_up.keeps_both && lost.is_empty() {
             return entries.union(theirs);
@@ -323,7 +316,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// that this replica is missing, the pattern becomes lost here too.
     fn merge_lost(&mut self, key: Key, catch_up: &CatchUp, rows: &mut Batch) -> Result<()> {
         let is_new = !includes(&self.versions, &catch_up.versions) && Rule::Report.holds();
-        if is_new || self.has_lost_entries(&key)? {
+        if is_new || self.has_lost_entries(&key) {
             let versions = self.versions_after_merge(catch_up);
             let known = self.lost.get(&key).and_then(|lost| lost.pattern.clone());
             let stored = self.stored(&key)?.map(|stored| stored.pattern);

@@ -5,7 +5,7 @@
 //! only a peer that has all of its events can restore it.
 //!
 //! If the index still has its entries, a lost pattern **lacks only contents:** texts, embeddings or
-//! metadata. Its digest is then that of its stored entries, which change and replicate as usual.
+//! metadata. Its marker then lists no events, and the entries change and replicate as usual.
 //! Any peer or write that has those contents restores it.
 //!
 //! Damage is detected when a record is read. While the index is intact, only a repair or a
@@ -51,13 +51,8 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// Whether a pattern is lost, and some of its entries may be missing.
-    pub(super) fn has_lost_entries(&self, key: &Key) -> Result<bool> {
-        let Some(lost) = self.lost.get(key) else {
-            return Ok(false);
-        };
-        Ok(self
-            .stored(key)?
-            .is_none_or(|stored| stored.digest != lost.digest))
+    pub(super) fn has_lost_entries(&self, key: &Key) -> bool {
+        matches!(self.lost.get(key), Some(lost) if !lost.lacks_only_contents())
     }
 
     /// Reads those embeddings and texts that are neither damaged nor missing.
@@ -107,8 +102,8 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Ends the repair of a damaged log after a merge with a state at `merged`, if that covers the
     /// loss. This is for a peer that cannot receive the newer events while the repair lasts.
     pub fn end_repair(&mut self, merged: &Versions) -> Result<()> {
+        self.merge_all()?;
         if matches!(self.lost.get(&DAMAGED_LOG), Some(lost) if includes(merged, &lost.versions)) {
-            self.merge_all()?;
             self.record(Record::Snapshot {
                 key: DAMAGED_LOG,
                 state: None,
@@ -241,13 +236,19 @@ fn with_contents(
     }
 }
 
+impl Lost {
+    pub(super) fn lacks_only_contents(&self) -> bool {
+        self.pattern.is_some() && self.versions.is_empty()
+    }
+}
+
 impl Stored {
     /// Returns the marker for a pattern that has all its entries, if it lacks contents.
-    pub(super) fn missing_contents(&self, versions: impl FnOnce() -> Versions) -> Option<Lost> {
+    pub(super) fn missing_contents(&self) -> Option<Lost> {
         let found = check_all_contents(&self.pattern, &self.entries, self.contents.len());
         found.is_err().then(|| Lost {
             pattern: Some(self.pattern.clone()),
-            versions: Arc::new(versions()),
+            versions: Arc::default(),
             digest: self.digest,
         })
     }

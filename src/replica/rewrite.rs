@@ -235,7 +235,7 @@ impl<S: Storage + ?Sized> Replica<S> {
             stored
                 .contents
                 .retain(|digest, _| contents.contains_key(digest));
-            lost = lost.or_else(|| stored.missing_contents(|| self.versions.clone()));
+            lost = lost.or_else(|| stored.missing_contents());
             state = Some(State {
                 pattern: stored.pattern,
                 entries: stored.entries,

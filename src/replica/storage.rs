@@ -130,6 +130,12 @@ pub struct State {
 }
 
 impl State {
+    pub(super) fn drop_unreferenced_contents(&mut self) {
+        let referenced = self.entries.contents();
+        self.contents
+            .retain(|content| referenced.contains(&content_digest(&self.pattern, content)));
+    }
+
     /// Fails unless the state has each content that its entries refer to.
     pub fn check_all_contents(&self) -> io::Result<()> {
         check_all_contents(&self.pattern, &self.entries, self.contents.len())
@@ -233,6 +239,7 @@ pub enum Theirs {
 pub struct Lost {
     pub pattern: Option<PatternId>,
     /// The events that the lost entries contained. A peer that has all of them can restore it.
+    /// Empty if the pattern has all its entries, and lacks only contents.
     pub versions: Arc<Versions>,
     /// Its digest in the tree. Any state with this digest restores it. If the pattern has changed
     /// since it was lost, this is a random value, which no state has.

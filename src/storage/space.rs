@@ -251,9 +251,12 @@ impl Storage for SpaceStorage {
         let durable_end = disk.log.durable_end();
         let mut durable = ReadAhead::default();
         while !range.is_empty() {
-            let raw = if range.start < durable_end {
-                durable.scan(disk.log.files(), range.start)?
+            let raw = if range.start < durable_end
+                && let Ok(raw) = durable.scan(disk.log.files(), range.start)
+            {
+                raw
             } else {
+                // This also tells a missing file from other errors.
                 disk.log.read(range.start)?
             };
 

@@ -8,7 +8,7 @@ use super::request::ALL_PATTERNS;
 use crate::model::codec::content_digest;
 use crate::model::{Content, Digest, Dot, Entries, Entry, Key, PatternId};
 use crate::replica::error::Result;
-use crate::replica::state::{DAMAGED_LOG, Replica};
+use crate::replica::state::Replica;
 use crate::replica::storage::{Position, Record, State, Storage};
 
 /// A scan returns once it has read this many bytes of the log, so that writes can run in between.
@@ -29,19 +29,15 @@ impl<S: Storage + ?Sized> Replica<S> {
             .entries
             .drop_removed(&own, |dot| self.has_applied(dot));
 
-        let referenced = state.entries.contents();
-        if referenced != before {
-            let pattern = &state.pattern;
-            state
-                .contents
-                .retain(|content| referenced.contains(&content_digest(pattern, content)));
+        if state.entries.contents() != before {
+            state.drop_unreferenced_contents();
         }
         Ok(state)
     }
 
     /// Whether an entry that the pattern is missing may be lost instead of removed.
     pub(super) fn may_have_lost(&self, key: &Key) -> bool {
-        self.lost.contains_key(key) || self.lost.contains_key(&DAMAGED_LOG)
+        self.has_lost_entries(key) || self.has_damaged_log()
     }
 
     /// Scans the first page of `range` in the log. Returns the keys among `keys` of the patterns

@@ -450,8 +450,11 @@ impl CatchUpClient {
             state = replica.without_removed(state)?;
             self.has_sent_removed |= matches!(sent, Some(sent) if sent != state.entries);
             let key = replica.key(&pattern);
-            for event in self.logged_removals.get(&key).into_iter().flatten() {
-                state.entries.apply_removals(event);
+            if let Some(events) = self.logged_removals.get(&key) {
+                for event in events {
+                    state.entries.apply_removals(event);
+                }
+                state.drop_unreferenced_contents();
             }
             if state.entries.is_empty() {
                 self.result.patterns.insert(key, Theirs::Nothing);

@@ -453,7 +453,7 @@ impl Server {
     /// Queues the state of a pattern for sending, and returns about how many bytes were read.
     fn read_state(&mut self, replica: &AnyReplica, wanted: &RequestedState) -> Result<usize> {
         let pending = &mut self.pending;
-        if replica.has_lost_entries(&wanted.key)? {
+        if replica.has_lost_entries(&wanted.key) {
             pending.lost.push(wanted.key);
             return Ok(0);
         }

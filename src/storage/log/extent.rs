@@ -33,6 +33,12 @@ impl Log {
         let recorded = marker.and_then(|marker| marker.body().first_chunk().copied());
         self.is_start_recorded = recorded.is_some() || self.size() == 0;
         self.begin_by(recorded.map_or(self.start(), Position::from_le_bytes));
+
+        // A new file is empty at first, but the earlier ones are only deleted once it has a marker.
+        let start = self.start();
+        if start > 0 && self.known_end <= start && self.next_readable(start)?.is_none() {
+            self.begin_by(start - 1);
+        }
         self.skip_to(self.known_end)
     }
 

@@ -203,6 +203,9 @@ impl WriterThread {
         if self.compaction.pass.is_some() || size <= limit {
             return Ok(());
         }
+        // A gap takes no space, and may be the only sign that whole spaces are lost.
+        let gaps = lock(&self.disk).log().gaps()?;
+        let size = size.saturating_sub(gaps.iter().map(|gap| gap.end - gap.start).sum());
         if lock(&self.disk).is_merging() {
             self.compaction.schedule.reconsider();
             return Ok(());

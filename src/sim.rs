@@ -21,6 +21,7 @@ mod random;
 mod shrink;
 pub mod spread;
 mod stored;
+pub mod stores;
 
 use std::collections::BTreeMap;
 

@@ -15,6 +15,8 @@ mod shim;
 mod simulation;
 mod store;
 mod support;
+#[cfg(all(unix, feature = "net"))]
+mod whole_store;
 
 // For `compatible.rs`, which must not change.
 use self::support::contains;

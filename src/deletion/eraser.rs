@@ -112,6 +112,12 @@ impl Eraser {
         self.files.carry_out(&Review::of_private(erasure))
     }
 
+    /// Does what the thread will do after its backoff.
+    #[cfg(feature = "internals")]
+    pub fn review(&self) -> Result<()> {
+        self.files.review().1
+    }
+
     /// Carries out the requests that are due, without waiting for the thread, unless an earlier
     /// call is still backing off. Returns whether any request remains incomplete.
     pub fn erase_due(&self) -> Result<bool> {

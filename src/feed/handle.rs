@@ -81,11 +81,19 @@ impl Feed {
     /// [`Trash::suppressed`](crate::Trash::suppressed). The first report loads all patterns into
     /// memory.
     pub fn by_meaning(self) -> Result<Self> {
-        self.spaces.tombstones.cite(BY_MEANING, [BY_MEANING])?;
+        self.record_matching_by_meaning()?;
         Ok(Self {
             is_by_meaning: true,
             ..self
         })
+    }
+
+    /// Makes the removals and retractions of all nodes apply to similar patterns too.
+    fn record_matching_by_meaning(&self) -> Result<()> {
+        self.spaces
+            .tombstones
+            .cite(BY_MEANING, [BY_MEANING])
+            .map(drop)
     }
 
     /// Writes whatever the engine has not reported before.
@@ -188,6 +196,10 @@ impl Feed {
         let Space { store, name, .. } = &self.spaces.patterns;
         let generation = unless_dropped(store.generation(name))?;
         if state.generation != generation {
+            // The new replica may come from nodes that never had this feed.
+            if self.is_by_meaning && generation.is_some() {
+                self.record_matching_by_meaning()?;
+            }
             *state = State {
                 generation,
                 ..State::default()

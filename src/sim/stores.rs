@@ -1,0 +1,74 @@
+//! Scripts the work that real stores otherwise do in the background: pulls and erasures.
+
+use crate::model::SpaceName;
+use crate::replica::{Client, Error, Next, Outcome, Protocol, Server};
+use crate::store::Store;
+use crate::tombstone::space_of;
+use crate::writer::Result;
+
+const LOCAL: &str = "this process has the store open";
+
+/// Returns a space and the space of its tombstones.
+pub fn with_tombstones(space: &str) -> Result<[SpaceName; 2]> {
+    let space = SpaceName::new(space)?;
+    let tombstones = space_of(&space);
+    Ok([space, tombstones])
+}
+
+/// Pulls a space through the writer threads of both stores, as the network does. The connection
+/// breaks after `responses_max` responses. The result is then [`Outcome::Busy`].
+pub fn pull(to: &Store, from: &Store, space: &SpaceName, responses_max: usize) -> Result<Outcome> {
+    let [to, from] = [to, from].map(|store| store.local().expect(LOCAL).writer.clone());
+    if from.space(space).is_none() {
+        return Ok(Outcome::UpToDate { has_all: false });
+    }
+    to.create_space(space)?;
+
+    let mut server = Server::default();
+    let (mut next, mut client) = to.run(space, |replica| {
+        let mut client = Client::new(Protocol::V8);
+        Ok((client.pull(replica)?, client))
+    })?;
+    for _ in 0..responses_max {
+        let requests = match next {
+            Next::Send(requests) => requests,
+            Next::Wait => Vec::new(),
+            Next::Done(outcome) => {
+                to.run(space, |replica| replica.merge_all())?;
+                return Ok(outcome);
+            }
+        };
+
+        let response;
+        (response, server) = from.run(space, move |replica| {
+            for request in requests {
+                server.receive(replica, request)?;
+            }
+            let response = server.next(replica)?;
+            Ok((response.ok_or(Error::Unexpected("no response"))?, server))
+        })?;
+        (next, client) = to.run(space, move |replica| {
+            Ok((client.receive(replica, response)?, client))
+        })?;
+    }
+    Ok(Outcome::Busy)
+}
+
+/// Makes the next pulls compare Merkle roots, as a store with large patterns does once an hour.
+pub fn resume_roots(store: &Store) -> Result<()> {
+    let local = store.local().expect(LOCAL);
+    for space in local.writer.spaces() {
+        local.writer.inspect(&space, |replica| {
+            replica.resume_root();
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// Carries out the erasures that are due, as an idle store does after its backoff.
+pub fn finish_erasures(store: &Store) -> Result<()> {
+    let local = store.local().expect(LOCAL);
+    local.writer.commits()?;
+    local.eraser.review()
+}

@@ -1,0 +1,73 @@
+//! A seeded model of the product as Engram uses it: three hosts on real files, with sled.
+//!
+//! `plan.rs` turns a seed into steps, `cluster.rs` performs them, and `checks.rs` compares each
+//! node with the promises that `oracle.rs` has recorded. The syncs are scripted, and the clock, the
+//! ids and the size limits come from the seed. Only the threads of a store can make two runs differ.
+
+mod checks;
+mod cluster;
+mod node;
+mod oracle;
+mod plan;
+mod regressions;
+
+use std::cell::Cell;
+use std::panic::catch_unwind;
+
+use self::cluster::Cluster;
+use self::plan::{Step, random_steps};
+use crate::support::seeds;
+
+/// The most runs that shrinking takes.
+const SHRINK_RUNS_MAX: usize = 150;
+
+fn run(seed: u64, steps: &[Step]) {
+    let mut cluster = Cluster::new(seed);
+    for step in steps {
+        cluster.perform(*step);
+    }
+    cluster.finish();
+}
+
+/// Returns how a history fails, without the numbers that depend on its length.
+fn failure(seed: u64, steps: &[Step]) -> Option<String> {
+    let panic = catch_unwind(|| run(seed, steps)).err()?;
+    let message = panic.downcast_ref::<String>().cloned().unwrap_or_default();
+    let first_line = message.lines().next().unwrap_or_default();
+    let cause = first_line.rsplit(": ").next().unwrap_or_default();
+    Some(cause.replace(char::is_numeric, ""))
+}
+
+/// Removes ever shorter runs of steps, as long as the history fails in the same way.
+fn shrink(seed: u64, mut steps: Vec<Step>, cause: &str) -> Vec<Step> {
+    let runs = Cell::new(0);
+    let fails = |steps: &[Step]| {
+        runs.replace(runs.get() + 1) < SHRINK_RUNS_MAX
+            && failure(seed, steps).as_deref() == Some(cause)
+    };
+    for length in [16, 8, 4, 2, 1, 1] {
+        for start in (0..steps.len()).step_by(length).rev() {
+            let mut shorter = steps.clone();
+            shorter.drain(start..steps.len().min(start + length));
+            if fails(&shorter) {
+                steps = shorter;
+            }
+        }
+    }
+    steps
+}
+
+#[test]
+fn random_histories_keep_the_promises() {
+    for seed in seeds(3, 200) {
+        let steps = random_steps(seed);
+        if let Some(cause) = failure(seed, &steps) {
+            // NOSHRINK
+            assert!(std::env::var("NOSHRINK").is_err());
+            panic!(
+                "this history fails: run({seed}, &{:?})",
+                shrink(seed, steps, &cause)
+            );
+        }
+    }
+}

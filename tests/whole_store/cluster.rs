@@ -1,0 +1,292 @@
+//! Performs the steps of a history, and tells the oracle what they have promised.
+
+mod edits;
+mod syncs;
+
+use std::fs;
+
+use consilience::sim::Random;
+use consilience::sim::stores::resume_roots;
+use consilience::{Error, ErrorKind, ErrorReason};
+use itertools::{Itertools, iproduct};
+use tempfile::TempDir;
+
+use super::checks::{check_dump, check_files, check_reads, summary};
+use super::node::Node;
+use super::oracle::{Oracle, Promise, Promises, REMOVALS};
+use super::plan::{Action, NODES, Step, TENANTS};
+use crate::support::files::{delete_path, log_files};
+
+/// Reads and syncs cause further writes, so convergence can take a few rounds.
+const ROUNDS_MAX: usize = 8;
+/// Disabled: a dump still fails if a compaction passes the position at which it began.
+const CHECKS_DUMPS_DURING_COMPACTIONS: bool = false;
+
+pub struct Cluster {
+    nodes: [Node; NODES],
+    oracle: Oracle,
+    promises: [Promises; NODES],
+    in_folder: Promises,
+    backups: Vec<(Vec<u8>, Promises)>,
+    /// Whether a tenant was erased. An engine that has missed that undoes its later writes too.
+    is_erased: [bool; TENANTS.len()],
+    /// Whether a log file was lost, and the repair has not been completed.
+    has_damage: bool,
+    /// Whether a log file was ever lost.
+    had_damage: bool,
+    step: u64,
+    root: TempDir,
+}
+
+impl Cluster {
+    pub fn new(seed: u64) -> Self {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir(root.path().join("folder")).unwrap();
+        fs::write(root.path().join("key"), "ab".repeat(32)).unwrap();
+        let mut random = Random::new(!seed);
+        let scale = random.pick(&[1, 2, 8]);
+        let node = |number| {
+            let directory = root.path().join(format!("node-{number}"));
+            Node::new(directory, random.number(), scale)
+        };
+        Self {
+            nodes: std::array::from_fn(node),
+            oracle: Oracle::default(),
+            promises: Default::default(),
+            in_folder: Promises::new(),
+            backups: Vec::new(),
+            is_erased: Default::default(),
+            has_damage: false,
+            had_damage: false,
+            step: 0,
+            root,
+        }
+    }
+
+    pub fn perform(&mut self, step: Step) {
+        self.step += 1;
+        for node in &self.nodes {
+            node.machine().step = self.step;
+        }
+        if let Err(error) = self.try_perform(step) {
+            assert!(
+                self.explains(step, &error),
+                "{step:?} at step {}: {error}",
+                self.step
+            );
+        }
+        for node in &mut self.nodes {
+            if node.machine().changes_left == Some(0) {
+                node.kill();
+                node.start();
+            }
+            if self.has_damage {
+                // The record of a drop may be gone too.
+                let is_dropped = |tenant: &usize| {
+                    let error = node.store().existing_space(TENANTS[*tenant]).err();
+                    error.and_then(|error| error.reason()) == Some(ErrorReason::SpaceDropped)
+                };
+                node.dropped = (0..TENANTS.len()).filter(is_dropped).collect();
+            }
+        }
+    }
+
+    /// Whether an injected fault or a dropped tenant accounts for an error.
+    fn explains(&self, (node, _, action): Step, error: &Error) -> bool {
+        let peer = match action {
+            Action::Pull(peer) | Action::PullPartly(peer, _) | Action::AddTenant(peer) => peer,
+            _ => node,
+        };
+        let is_failing = self.nodes[node].is_failing() || self.nodes[peer].is_failing();
+        match error.kind() {
+            _ if error.reason() == Some(ErrorReason::SpaceDropped) => {
+                !self.nodes[node].dropped.is_empty()
+            }
+            ErrorKind::Busy if error.to_string().contains("changed too much") => {
+                !CHECKS_DUMPS_DURING_COMPACTIONS
+            }
+            ErrorKind::Busy => is_failing || self.nodes[node].was_full || self.has_damage,
+            ErrorKind::Damaged => self.has_damage && action != Action::Check,
+            ErrorKind::NotFound => action == Action::EraseTenant,
+            _ => is_failing,
+        }
+    }
+
+    fn try_perform(&mut self, (node, tenant, action): Step) -> Result<(), Error> {
+        match action {
+            Action::Learn(topic) => self.learn(node, tenant, topic)?,
+            Action::Overhear(choice) => self.overhear(node, tenant, choice)?,
+            Action::WriteNote(note) => self.write_note(node, tenant, note)?,
+            Action::RemoveNote(note) => self.remove_note(node, tenant, note)?,
+            Action::EraseNote(note) => self.erase_note(node, tenant, note)?,
+            Action::RemoveBelief(topic) => self.remove_belief(node, tenant, topic)?,
+            Action::EraseBelief(topic) => self.erase_belief(node, tenant, topic)?,
+            Action::Retract(choice) => self.retract(node, tenant, choice)?,
+            Action::Forget(choice) => self.forget(node, tenant, choice)?,
+            Action::EraseTenant => self.erase_tenant(node, tenant)?,
+            Action::DropTenant => self.drop_tenant(node, tenant)?,
+            Action::AddTenant(peer) => self.add_tenant(node, tenant, peer)?,
+            Action::Compact => self.nodes[node].store().maintenance().compact()?,
+            Action::Dump => self.dump(node)?,
+            Action::Load(choice) => self.load(node, choice)?,
+            Action::Restore(choice) => self.restore(node, choice)?,
+            Action::Pull(peer) => self.pull(node, peer)?,
+            Action::PullPartly(peer, choice) => self.pull_partly(node, tenant, peer, choice)?,
+            Action::Exchange => self.exchange(node)?,
+            Action::Check => self.check(node)?,
+            Action::Restart => self.restart(node, |_| {}),
+            Action::Crash(changes) => self.nodes[node].machine().changes_left = Some(changes),
+            Action::FillDisk(bytes) => {
+                self.nodes[node].was_full = true;
+                let mut machine = self.nodes[node].machine();
+                machine.free = machine.free.xor(Some(bytes));
+            }
+            Action::LoseIndex => {
+                self.restart(node, |node| delete_path(&node.directory.join("index")));
+            }
+            Action::LoseLogFile(choice) => self.lose_log_file(node, choice),
+            Action::Repair => drop(self.nodes[node].store().maintenance().repair()?),
+            Action::LoseStore => {
+                self.promises[node].clear();
+                self.nodes[node].dropped.clear();
+                self.restart(node, |node| delete_path(&node.directory));
+            }
+        }
+        Ok(())
+    }
+
+    fn restart(&mut self, node: usize, meanwhile: impl FnOnce(&Node)) {
+        let node = &mut self.nodes[node];
+        node.stop();
+        meanwhile(node);
+        node.start();
+    }
+
+    fn lose_log_file(&mut self, node: usize, choice: usize) {
+        self.restart(node, |node| {
+            let files = log_files(&node.directory);
+            delete_path(&files[choice % files.len()]);
+        });
+        // A node that reports no damage has to keep its promises.
+        if self.passes_verify(node) {
+            return;
+        }
+        self.has_damage = true;
+        self.had_damage = true;
+        self.promises[node].clear();
+
+        // A repair can undo a removal that some copy has not received.
+        let all: Vec<_> = (0..self.oracle.episodes.len()).collect();
+        self.oracle.waive(&REMOVALS, &all);
+    }
+
+    fn passes_verify(&self, node: usize) -> bool {
+        let damage = self.nodes[node].store().maintenance().verify();
+        matches!(damage, Ok(damage) if damage.is_empty())
+    }
+
+    /// Whether a node has no damage, and so can make or pass on a promise.
+    fn is_sound(&self, node: usize) -> bool {
+        !self.has_damage || self.passes_verify(node)
+    }
+
+    /// Records what a successful call on `node` has promised.
+    fn promise(&mut self, node: usize, promises: &[Promise], episodes: &[usize]) {
+        if self.has_damage {
+            self.oracle.waive(&REMOVALS, episodes);
+        }
+        if self.is_sound(node) {
+            let pairs = iproduct!(promises.iter().copied(), episodes.iter().copied());
+            self.promises[node].extend(pairs);
+        }
+    }
+
+    fn check(&self, number: usize) -> Result<(), Error> {
+        let node = &self.nodes[number];
+        let damage = node.store().maintenance().verify()?;
+        if !damage.is_empty() {
+            assert!(self.has_damage, "{node}: {damage:?}");
+            return Ok(());
+        }
+
+        for tenant in 0..TENANTS.len() {
+            if !node.dropped.contains(&tenant) {
+                check_reads(node, tenant, &self.oracle, &self.promises[number])?;
+            }
+            check_files(node, tenant, &self.oracle, &self.promises[number])?;
+        }
+        check_dump(node)
+    }
+
+    /// Ends all faults. The nodes must then converge and keep each other's promises, also after
+    /// every engine has repeated its report.
+    pub fn finish(&mut self) {
+        for node in 0..NODES {
+            self.nodes[node].machine().free = None;
+            if self.nodes[node].was_full || self.nodes[node].is_failing() {
+                self.perform((node, 0, Action::Restart));
+            }
+            self.perform((node, 0, Action::Check));
+        }
+        for (node, tenant) in iproduct!(0..NODES, 0..TENANTS.len()) {
+            self.perform((node, tenant, Action::AddTenant((node + 1) % NODES)));
+        }
+        if self.has_damage {
+            self.repair_all();
+        }
+        self.converge();
+
+        self.is_erased = Default::default();
+        for (node, tenant) in iproduct!(0..NODES, 0..TENANTS.len()) {
+            self.report(node, tenant).unwrap();
+        }
+        self.converge();
+    }
+
+    /// Follows the runbook for lost patterns.
+    fn repair_all(&mut self) {
+        for _ in 0..2 {
+            for node in 0..NODES {
+                self.perform((node, 0, Action::Repair));
+            }
+            self.pull_everywhere();
+            self.pull_everywhere();
+        }
+        for node in &self.nodes {
+            let maintenance = node.store().maintenance();
+            for (space, _) in maintenance.repair().unwrap().lost {
+                maintenance.accept_loss(space).unwrap();
+            }
+        }
+        self.has_damage = false;
+    }
+
+    fn pull_everywhere(&mut self) {
+        for (node, peer) in iproduct!(0..NODES, 0..NODES).filter(|(node, peer)| node != peer) {
+            self.perform((node, 0, Action::Pull(peer)));
+        }
+    }
+
+    fn converge(&mut self) {
+        for round in 1.. {
+            self.pull_everywhere();
+            let of_node = |node| [0, 1].map(|tenant| summary(node, tenant));
+            let summaries = self.nodes.each_ref().map(of_node);
+            if summaries.iter().all_equal() {
+                break;
+            }
+            assert!(round < ROUNDS_MAX, "the nodes disagree: {summaries:#?}");
+            for node in &self.nodes {
+                resume_roots(node.store()).unwrap();
+            }
+        }
+        for node in 0..NODES {
+            self.perform((node, 0, Action::Check));
+        }
+    }
+}
+
+/// Selects one of `items`, unless there are none.
+fn choose<T: Clone>(items: &[T], choice: usize) -> Option<T> {
+    items.get(choice.checked_rem(items.len())?).cloned()
+}

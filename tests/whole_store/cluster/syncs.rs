@@ -1,0 +1,150 @@
+//! The steps that move data between nodes, backups and the folder, and the promises with it.
+
+use consilience::Error;
+use consilience::exchange::Exchanger;
+use consilience::replica::Outcome;
+use consilience::sim::stores::{pull, with_tombstones};
+
+use super::{Cluster, choose};
+use crate::whole_store::checks::dump;
+use crate::whole_store::oracle::{Promise, Promises, REMOVALS, id_of, words_of};
+use crate::whole_store::plan::TENANTS;
+
+type Result = std::result::Result<(), Error>;
+
+impl Cluster {
+    /// Records that a node has merged a copy of all tenants, apart from those that it has dropped.
+    fn receive(&mut self, node: usize, promises: &Promises) {
+        for tenant in 0..TENANTS.len() {
+            if !self.nodes[node].dropped.contains(&tenant) {
+                self.promises[node].extend(self.oracle.replicated(promises, tenant));
+            }
+        }
+    }
+
+    fn both_have(&self, nodes: [usize; 2], tenant: usize) -> bool {
+        nodes
+            .iter()
+            .all(|node| !self.nodes[*node].dropped.contains(&tenant))
+    }
+
+    pub(super) fn pull(&mut self, node: usize, peer: usize) -> Result {
+        let requests = self.nodes[peer].store().erasures()?;
+        self.nodes[node].store().add_erasures(requests)?;
+        let mut received = self.promises[peer].clone();
+        received.retain(|(promise, _)| *promise == Promise::ErasureRequested);
+
+        for tenant in (0..TENANTS.len()).filter(|tenant| self.both_have([node, peer], *tenant)) {
+            let [from, to] = [peer, node].map(|node| self.nodes[node].store());
+            let mut is_complete = true;
+            for space in with_tombstones(TENANTS[tenant])? {
+                let outcome = pull(to, from, &space, usize::MAX)?;
+                // The repair of differing roots would hide a divergence.
+                assert!(self.had_damage || outcome != Outcome::Merging { was_damaged: true });
+                is_complete &= outcome != Outcome::Busy;
+            }
+            if is_complete {
+                received.extend(self.oracle.replicated(&self.promises[peer], tenant));
+            }
+        }
+        if !received.is_subset(&self.promises[node]) && self.is_sound(node) && self.is_sound(peer) {
+            self.promises[node].extend(received);
+        }
+        Ok(())
+    }
+
+    pub(super) fn pull_partly(
+        &self,
+        node: usize,
+        tenant: usize,
+        peer: usize,
+        choice: usize,
+    ) -> Result {
+        if self.both_have([node, peer], tenant) {
+            let [from, to] = [peer, node].map(|node| self.nodes[node].store());
+            let space = &with_tombstones(TENANTS[tenant])?[choice % 2];
+            pull(to, from, space, 2 + choice / 2)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn exchange(&mut self, node: usize) -> Result {
+        let [folder, key] = ["folder", "key"].map(|name| self.root.path().join(name));
+        let outcome = Exchanger::new(self.nodes[node].store(), &folder, Some(&key), None)?.run()?;
+        if outcome.problems.is_empty() && self.is_sound(node) {
+            self.receive(node, &self.in_folder.clone());
+            self.in_folder.extend(&self.promises[node]);
+        }
+        Ok(())
+    }
+
+    pub(super) fn dump(&mut self, node: usize) -> Result {
+        let backup = dump(self.nodes[node].store())?;
+        if !backup.is_empty() {
+            self.backups.push((backup, self.promises[node].clone()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn load(&mut self, node: usize, choice: usize) -> Result {
+        if let Some((backup, promises)) = choose(&self.backups, choice) {
+            self.nodes[node]
+                .store()
+                .load(&mut backup.as_slice(), None)?;
+            if self.is_sound(node) {
+                self.receive(node, &promises);
+            }
+        }
+        Ok(())
+    }
+
+    /// A restore writes removed and erased data again, but no forgotten episode.
+    pub(super) fn restore(&mut self, node: usize, choice: usize) -> Result {
+        let Some((backup, mut promises)) = choose(&self.backups, choice) else {
+            return Ok(());
+        };
+        let text = String::from_utf8_lossy(&backup);
+        for (number, episode) in self.oracle.episodes.clone().into_iter().enumerate() {
+            if text.contains(&id_of(number)) || text.contains(&words_of(number)) {
+                self.oracle.waive(&REMOVALS, &[number]);
+            }
+            // No tombstone hides a manual write.
+            self.oracle
+                .waive_subject(Promise::Suppressed, episode.tenant, episode.subject);
+        }
+
+        self.nodes[node]
+            .store()
+            .restore(&mut backup.as_slice(), None)?;
+        promises.retain(|(promise, _)| *promise == Promise::Kept);
+        if self.is_sound(node) {
+            self.receive(node, &promises);
+        }
+        Ok(())
+    }
+
+    pub(super) fn drop_tenant(&mut self, node: usize, tenant: usize) -> Result {
+        self.nodes[node].space(tenant)?;
+        self.nodes[node]
+            .store()
+            .cluster()
+            .force_drop_space(TENANTS[tenant])?;
+        self.nodes[node].dropped.insert(tenant);
+        let gone = self.oracle.replicated(&self.promises[node], tenant);
+        self.promises[node].retain(|promise| !gone.contains(promise));
+        // A drop can leave erased bytes behind, which the next sync would hide.
+        self.check(node)
+    }
+
+    pub(super) fn add_tenant(&mut self, node: usize, tenant: usize, peer: usize) -> Result {
+        if !self.nodes[node].dropped.contains(&tenant) {
+            return Ok(());
+        }
+        self.nodes[node]
+            .store()
+            .cluster()
+            .add_space(TENANTS[tenant])?;
+        self.nodes[node].dropped.remove(&tenant);
+        self.pull(node, peer)
+    }
+}

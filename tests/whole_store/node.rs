@@ -1,0 +1,167 @@
+//! A host on real files, and the simulated machine under it.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, SystemTime};
+
+use consilience::platform::environment::{self, Environment, Limit};
+use consilience::sim::Random;
+use consilience::{ConnectionSettings, Error, Host, Space, Store};
+
+use super::plan::TENANTS;
+use crate::support::files::{copy_path, delete_path};
+
+/// The time of a step.
+pub fn time_of(step: u64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000 + step)
+}
+
+pub struct Machine {
+    pub step: u64,
+    /// The bytes that the log can still take, if the disk is almost full.
+    pub free: Option<usize>,
+    /// How many more changes reach the log, if the process is about to be killed.
+    pub changes_left: Option<usize>,
+    random: Random,
+    /// A factor for all size limits.
+    scale: usize,
+}
+
+struct SharedMachine(Mutex<Machine>);
+
+impl Environment for SharedMachine {
+    fn now(&self) -> Option<SystemTime> {
+        Some(time_of(self.0.lock().unwrap().step))
+    }
+
+    fn random(&self) -> Option<u64> {
+        Some(self.0.lock().unwrap().random.number())
+    }
+
+    fn limit(&self, limit: Limit) -> Option<usize> {
+        let smallest = match limit {
+            Limit::LogFile => 1_000,
+            Limit::SmallPattern => 400,
+            Limit::Block => 40,
+            Limit::Continuation => 4,
+        };
+        Some(smallest * self.0.lock().unwrap().scale)
+    }
+
+    fn free_space(&self) -> Option<u64> {
+        Some(self.0.lock().unwrap().free? as u64)
+    }
+
+    fn before_log_change(&self, bytes: usize) -> io::Result<()> {
+        let mut machine = self.0.lock().unwrap();
+        if let Some(left) = &mut machine.changes_left {
+            *left = left.checked_sub(1).ok_or(io::ErrorKind::BrokenPipe)?;
+        }
+        if let Some(free) = &mut machine.free {
+            *free = free.checked_sub(bytes).ok_or(io::ErrorKind::StorageFull)?;
+        }
+        Ok(())
+    }
+}
+
+pub struct Node {
+    pub directory: PathBuf,
+    /// The episodes that the engine has. They survive the loss of the store.
+    pub found: BTreeSet<usize>,
+    pub dropped: BTreeSet<usize>,
+    /// Whether this process has had a full disk, after which it retries some work only later.
+    pub was_full: bool,
+    machine: Arc<SharedMachine>,
+    host: Option<Host>,
+}
+
+impl Node {
+    pub fn new(directory: PathBuf, seed: u64, scale: usize) -> Self {
+        let machine = Machine {
+            step: 0,
+            free: None,
+            changes_left: None,
+            random: Random::new(seed),
+            scale,
+        };
+        let mut node = Self {
+            directory,
+            found: BTreeSet::new(),
+            dropped: BTreeSet::new(),
+            was_full: false,
+            machine: Arc::new(SharedMachine(machine.into())),
+            host: None,
+        };
+        node.start();
+        node
+    }
+
+    pub fn machine(&self) -> MutexGuard<'_, Machine> {
+        self.machine.0.lock().unwrap()
+    }
+
+    /// Also moves the calling thread to this node's machine.
+    pub fn host(&self) -> &Host {
+        environment::enter(self.machine.clone());
+        self.host.as_ref().unwrap()
+    }
+
+    pub fn store(&self) -> &Store {
+        self.host().store()
+    }
+
+    /// Opens a tenant first, as a server does, so that its space has a feed.
+    pub fn space(&self, tenant: usize) -> Result<Space, Error> {
+        self.host().tenant(TENANTS[tenant])?;
+        self.store().space(TENANTS[tenant])
+    }
+
+    /// Whether a write may fail.
+    pub fn is_failing(&self) -> bool {
+        let machine = self.machine();
+        machine.free.is_some() || machine.changes_left.is_some()
+    }
+
+    pub fn start(&mut self) {
+        environment::enter(self.machine.clone());
+        self.machine().changes_left = None;
+        self.was_full = self.is_failing();
+        let mut settings = ConnectionSettings::default();
+        settings.quote_episodes = true;
+        let name = self.directory.file_name().unwrap().to_str().unwrap();
+        self.host = Some(Host::open(&self.directory, name, &settings).unwrap());
+    }
+
+    pub fn stop(&mut self) {
+        self.store().clone().close();
+        self.host = None;
+    }
+
+    /// Stops without the effects of a shutdown. The log must no longer accept changes.
+    pub fn kill(&mut self) {
+        let paths = [("index", "index"), ("log/next", "next")].map(|(path, copy)| {
+            (
+                self.directory.join(path),
+                self.directory.with_extension(copy),
+            )
+        });
+        for (path, copy) in &paths {
+            copy_path(path, copy);
+        }
+        self.stop();
+        for (path, copy) in &paths {
+            delete_path(path);
+            copy_path(copy, path);
+            delete_path(copy);
+        }
+    }
+}
+
+impl std::fmt::Display for Node {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let name = self.directory.file_name().unwrap().display();
+        write!(f, "{name} at step {}", self.machine().step)
+    }
+}

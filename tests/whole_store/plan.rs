@@ -1,0 +1,118 @@
+//! The steps of a history, and how a seed chooses them. Any list of steps is a valid history.
+
+use consilience::sim::Random;
+
+pub const NODES: usize = 3;
+pub const TENANTS: [&str; 2] = ["acme", "zenith"];
+/// The number of an engine's topics in each tenant, and of the notes that users write there.
+pub const TOPICS: usize = 2;
+
+/// A node, a tenant, and what happens there.
+pub type Step = (usize, usize, Action);
+
+/// A number selects a topic, a note, another node, or one of the episodes or files that exist.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Action {
+    /// The engine finds new episodes of a topic, and reports all that it has.
+    Learn(usize),
+    /// The engine finds an episode that another engine may have too.
+    Overhear(usize),
+    WriteNote(usize),
+    RemoveNote(usize),
+    EraseNote(usize),
+    RemoveBelief(usize),
+    EraseBelief(usize),
+    /// Retracts an episode from one of the patterns that cite it.
+    Retract(usize),
+    Forget(usize),
+    EraseTenant,
+    DropTenant,
+    /// Adds a dropped tenant again, and pulls it from a node.
+    AddTenant(usize),
+    Compact,
+    Dump,
+    Load(usize),
+    Restore(usize),
+    /// Pulls all tenants from a node, or catches up. Nodes are partitioned unless a step syncs them.
+    Pull(usize),
+    /// Like `Pull` for a tenant's patterns or its tombstones, but cut after some responses.
+    PullPartly(usize, usize),
+    Exchange,
+    Check,
+    Restart,
+    /// The process is killed after this many more changes to its log.
+    Crash(usize),
+    /// Leaves this many bytes for the log, or frees a disk that is full.
+    FillDisk(usize),
+    LoseIndex,
+    LoseLogFile(usize),
+    Repair,
+    LoseStore,
+}
+
+/// One action of each kind, with its weight.
+fn actions(random: &mut Random, node: usize) -> [(Action, usize); 27] {
+    let topic = usize::from(random.percent(25));
+    let peer = (node + 1 + random.below(NODES - 1)) % NODES;
+    let any = random.below(60);
+    [
+        (Action::Pull(peer), 8),
+        (Action::Check, 3),
+        (Action::Learn(topic), 5),
+        (Action::WriteNote(topic), 4),
+        (Action::Overhear(any), 5),
+        (Action::RemoveNote(topic), 2),
+        (Action::EraseNote(topic), 2),
+        (Action::RemoveBelief(topic), 2),
+        (Action::EraseBelief(topic), 1),
+        (Action::Retract(any), 5),
+        (Action::Forget(any), 3),
+        (Action::EraseTenant, 1),
+        (Action::DropTenant, 3),
+        (Action::AddTenant(peer), 6),
+        (Action::Compact, 2),
+        (Action::Dump, 2),
+        (Action::Load(any), 2),
+        (Action::Restore(any), 1),
+        (Action::PullPartly(peer, any % 16), 3),
+        (Action::Exchange, 4),
+        (Action::Restart, 2),
+        (Action::Crash(any % 8), 2),
+        (Action::FillDisk(any * any), 2),
+        (Action::LoseIndex, 2),
+        (Action::LoseLogFile(any), 1),
+        (Action::Repair, 1),
+        (Action::LoseStore, 1),
+    ]
+}
+
+/// Each history has only some kinds of action, so that those meet often (swarm testing).
+pub fn random_steps(seed: u64) -> Vec<Step> {
+    let mut random = Random::new(seed);
+    let share = random.pick(&[25, 50, 80]);
+    let mut kinds = Vec::new();
+    for (kind, (action, weight)) in actions(&mut random, 0).into_iter().enumerate() {
+        let is_enabled = match action {
+            Action::Pull(_) | Action::Check => true,
+            Action::Learn(_) | Action::WriteNote(_) => random.percent(80),
+            Action::AddTenant(_) => kinds.last() == Some(&(kind - 1)),
+            _ => random.percent(share),
+        };
+        if is_enabled {
+            kinds.extend([kind].repeat(weight));
+        }
+    }
+
+    let second_tenant = random.pick(&[0, 30]);
+    let mut node = 0;
+    let mut steps = Vec::new();
+    for _ in 0..random.between(30, 90) {
+        if random.percent(50) {
+            node = random.below(NODES);
+        }
+        let tenant = usize::from(random.percent(second_tenant));
+        let kind = random.pick(&kinds);
+        steps.push((node, tenant, actions(&mut random, node)[kind].0));
+    }
+    steps
+}

@@ -144,7 +144,8 @@ impl Cluster {
             Action::LoseIndex => {
                 self.restart(node, |node| delete_path(&node.directory.join("index")));
             }
-            Action::LoseLogFile(choice) => self.lose_log_file(node, choice),
+            Action::LoseLogFile(choice) => self.lose_log_file(node, choice, true),
+            Action::LoseLogFileAndIndex(choice) => self.lose_log_file(node, choice, false),
             Action::Repair => drop(self.nodes[node].store().maintenance().repair()?),
             Action::LoseStore => {
                 self.promises[node].clear();
@@ -162,10 +163,13 @@ impl Cluster {
         node.start();
     }
 
-    fn lose_log_file(&mut self, node: usize, choice: usize) {
+    fn lose_log_file(&mut self, node: usize, choice: usize, keeps_index: bool) {
         self.restart(node, |node| {
             let files = log_files(&node.directory);
             delete_path(&files[choice % files.len()]);
+            if !keeps_index {
+                delete_path(&node.directory.join("index"));
+            }
         });
         // A node that reports no damage has to keep its promises.
         if self.passes_verify(node) {

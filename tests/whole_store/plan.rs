@@ -46,12 +46,13 @@ pub enum Action {
     FillDisk(usize),
     LoseIndex,
     LoseLogFile(usize),
+    LoseLogFileAndIndex(usize),
     Repair,
     LoseStore,
 }
 
 /// One action of each kind, with its weight.
-fn actions(random: &mut Random, node: usize) -> [(Action, usize); 27] {
+fn actions(random: &mut Random, node: usize) -> [(Action, usize); 28] {
     let topic = usize::from(random.percent(25));
     let peer = (node + 1 + random.below(NODES - 1)) % NODES;
     let any = random.below(60);
@@ -81,25 +82,46 @@ fn actions(random: &mut Random, node: usize) -> [(Action, usize); 27] {
         (Action::FillDisk(any * any), 2),
         (Action::LoseIndex, 2),
         (Action::LoseLogFile(any), 1),
+        (Action::LoseLogFileAndIndex(any), 1),
         (Action::Repair, 1),
         (Action::LoseStore, 1),
     ]
 }
 
+/// Kinds of action whose rules interact, and which a random subset would rarely have together.
+const THEMES: [fn(Action) -> bool; 4] = {
+    use Action::{
+        AddTenant, Compact, DropTenant, EraseNote, Forget, Learn, LoseLogFileAndIndex, Overhear,
+        RemoveBelief, Retract, WriteNote,
+    };
+    [
+        |action| matches!(action, Learn(_) | Overhear(_) | Retract(_)),
+        |action| matches!(action, Learn(_) | Overhear(_) | RemoveBelief(_) | Forget(_)),
+        |action| {
+            matches!(
+                action,
+                WriteNote(_) | EraseNote(_) | DropTenant | AddTenant(_)
+            )
+        },
+        |action| matches!(action, WriteNote(_) | Compact | LoseLogFileAndIndex(_)),
+    ]
+};
+
 /// Each history has only some kinds of action, so that those meet often (swarm testing).
 pub fn random_steps(seed: u64) -> Vec<Step> {
     let mut random = Random::new(seed);
-    let share = random.pick(&[25, 50, 80]);
+    let theme = random.pick(&THEMES);
+    let share = random.pick(&[5, 5, 25, 50, 80]);
     let mut kinds = Vec::new();
     for (kind, (action, weight)) in actions(&mut random, 0).into_iter().enumerate() {
         let is_enabled = match action {
             Action::Pull(_) | Action::Check => true,
-            Action::Learn(_) | Action::WriteNote(_) => random.percent(80),
+            _ if theme(action) => true,
             Action::AddTenant(_) => kinds.last() == Some(&(kind - 1)),
             _ => random.percent(share),
         };
         if is_enabled {
-            kinds.extend([kind].repeat(weight));
+            kinds.extend([kind].repeat(weight * random.pick(&[1, 1, 3])));
         }
     }
 

@@ -108,7 +108,7 @@ impl Cluster {
         let episode = self.new_episode(tenant, Subject::Note(note));
         let note = Observation::new(note_id(note))
             .episodes([id_of(episode)])
-            .text(format!("said {:<200}.", words_of(episode)));
+            .text(format!("said {:<1000}.", words_of(episode)));
         self.nodes[node].space(tenant)?.observe(note)?;
         self.promise(node, &[Kept], &[episode]);
         Ok(())
@@ -150,7 +150,13 @@ impl Cluster {
         let ids = self.patterns_of(node, tenant, topic)?;
         self.waive_for_erasure(tenant, topic);
         let space = self.nodes[node].space(tenant)?;
-        space.erase(ids, Duration::ZERO).map(drop)
+        let erased = space.erase(ids, Duration::ZERO);
+        if erased.is_err() {
+            // An erasure begins with a removal, whose tombstone may remain.
+            self.oracle
+                .waive_subject(Kept, tenant, Subject::Topic(topic));
+        }
+        erased.map(drop)
     }
 
     /// An erasure also deletes the tombstones, and does not cover concurrent writes.

@@ -62,8 +62,6 @@ fn random_histories_keep_the_promises() {
     for seed in seeds(3, 200) {
         let steps = random_steps(seed);
         if let Some(cause) = failure(seed, &steps) {
-            // NOSHRINK
-            assert!(std::env::var("NOSHRINK").is_err());
             panic!(
                 "this history fails: run({seed}, &{:?})",
                 shrink(seed, steps, &cause)

@@ -329,3 +329,35 @@ fn a_folder_completes_a_repair_and_keeps_the_changes_made_during_it() {
     assert!(store.maintenance().verify().unwrap().is_empty());
     assert_eq!((space.len(), space.get("19")), (Ok(20), Ok(None)));
 }
+
+#[test]
+fn a_log_whose_only_file_is_empty_has_lost_the_others() {
+    let directory = tempfile::tempdir().unwrap();
+    fill(&Store::open(&directory).unwrap());
+    lock(&replay(directory.path(), 1).0).seal_files().unwrap();
+    delete_path(&log_files(directory.path())[0]);
+    delete_path(&directory.path().join("index"));
+
+    let store = Store::open(&directory).unwrap();
+    assert_eq!(store.maintenance().verify().unwrap().records, 1);
+}
+
+#[test]
+fn a_pull_that_meets_a_missing_first_file_falls_back_to_a_catch_up() {
+    use_small_log_files();
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::open(&directory).unwrap();
+    fill(&store);
+    let peer = Store::from_dump(&mut dump(&store).as_slice()).unwrap();
+    // The index knows only that this event follows the first one.
+    store.space("space").unwrap().cite("new", ["e"]).unwrap();
+    drop(store);
+    delete_path(&log_files(directory.path())[0]);
+
+    let store = Store::open(&directory).unwrap();
+    for _ in 0..2 {
+        let space = SpaceName::new("space").unwrap();
+        consilience::sim::stores::pull(&peer, &store, &space, usize::MAX).unwrap();
+    }
+    assert_eq!(peer.space("space").unwrap().len(), Ok(21));
+}

@@ -21,19 +21,31 @@ fn a_tenant_that_was_added_again_still_matches_by_meaning() {
 }
 
 #[test]
-fn a_log_of_one_empty_file_has_lost_the_others() {
+fn a_similar_pattern_is_not_exempt_from_the_retraction_of_another_episode() {
     run(
-        140,
+        99_051,
         &[
-            (1, 0, Learn(1)),
             (1, 0, Learn(0)),
-            (1, 0, FillDisk(169)),
-            (1, 0, FillDisk(900)),
-            (2, 0, Pull(1)),
-            (1, 0, Compact),
-            (1, 0, RemoveBelief(0)),
-            (1, 0, LoseLogFile(5)),
+            (2, 0, Overhear(26)),
+            (2, 0, Overhear(59)),
+            (2, 0, Retract(45)),
             (1, 0, Pull(2)),
+            (1, 0, Retract(17)),
+        ],
+    );
+}
+
+#[test]
+fn a_tenant_that_is_dropped_twice_keeps_no_erased_bytes() {
+    run(
+        100_072,
+        &[
+            (0, 0, WriteNote(0)),
+            (2, 0, Pull(0)),
+            (2, 0, EraseNote(0)),
+            (2, 0, DropTenant),
+            (2, 0, AddTenant(0)),
+            (2, 0, DropTenant),
         ],
     );
 }

@@ -2,7 +2,8 @@
 //!
 //! `plan.rs` turns a seed into steps, `cluster.rs` performs them, and `checks.rs` compares each
 //! node with the promises that `oracle.rs` has recorded. The syncs are scripted, and the clock, the
-//! ids and the size limits come from the seed. Only the threads of a store can make two runs differ.
+//! ids and the size limits come from the seed. Only the threads of a store can make two runs
+//! differ.
 
 mod checks;
 mod cluster;

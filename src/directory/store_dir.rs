@@ -49,7 +49,8 @@ const RANDOM_BITS: u32 = 20;
 /// The directory of an open store. The lock is held until this is dropped.
 pub struct StoreDir {
     directory: PathBuf,
-    /// Keeps other processes out if `LOCK` is deleted. Released first, so the next holder gets both.
+    /// Keeps other processes out if `LOCK` is deleted. Released first, so the next holder gets
+    /// both.
     _log_lock: Option<LockFile>,
     lock: LockFile,
     state: Mutex<State>,

@@ -108,8 +108,9 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.write_plan(pattern, planned, is_engine)
     }
 
-    /// Stores a text, embedding or metadata of `change` that the pattern refers to, but that the log
-    /// does not have. The change itself would leave it out as known. Returns `None` if there is none.
+    /// Stores a text, embedding or metadata of `change` that the pattern refers to, but that the
+    /// log does not have. The change itself would leave it out as known. Returns `None` if there is
+    /// none.
     fn resupply(&mut self, excerpt: &Excerpt, change: &Change) -> Result<Option<Vec<Event>>> {
         let Change::Observe(Observation {
             pattern,

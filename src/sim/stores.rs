@@ -1,7 +1,7 @@
 //! Scripts the work that real stores otherwise do in the background: pulls and erasures.
 
 use crate::model::SpaceName;
-use crate::replica::{Client, Error, Next, Outcome, Protocol, Server};
+use crate::replica::{Client, Error, Next, Outcome, Protocol, Replica, Server};
 use crate::store::Store;
 use crate::tombstone::space_of;
 use crate::writer::Result;
@@ -34,7 +34,7 @@ pub fn pull(to: &Store, from: &Store, space: &SpaceName, responses_max: usize) -
             Next::Send(requests) => requests,
             Next::Wait => Vec::new(),
             Next::Done(outcome) => {
-                to.run(space, |replica| replica.merge_all())?;
+                to.run(space, Replica::merge_all)?;
                 return Ok(outcome);
             }
         };

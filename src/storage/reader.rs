@@ -189,7 +189,8 @@ impl Reader {
         Ok(contents)
     }
 
-    /// Completes a pattern with its contents. Fails like [`Reader::contents`], or if any is missing.
+    /// Completes a pattern with its contents. Fails like [`Reader::contents`], or if any is
+    /// missing.
     pub fn state(&self, excerpt: Excerpt) -> io::Result<replica::State> {
         let contents = self.contents(&excerpt.pattern, &excerpt.contents)?;
         let state = replica::State {

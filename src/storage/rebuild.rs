@@ -1,4 +1,5 @@
-//! Logs the cause and the progress of a rebuild of the index, during which a store does not respond.
+//! Logs the cause and the progress of a rebuild of the index, during which a store does not
+//! respond.
 
 use std::time::{Duration, Instant};
 

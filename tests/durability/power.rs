@@ -117,15 +117,7 @@ fn a_power_cut_during_a_rewrite_loses_nothing() {
     }
 
     for seed in seeds(1, 1) {
-        let scratch = shim::scratch();
-        let folder = scratch.path().join("disk");
-        let log = scratch.path().join("log");
-        fs::create_dir(&folder).unwrap();
-        let mut child = shim::child(&folder);
-        child.env("SHIM_LOG", &log);
-        assert!(shim::output(child).status.success());
-
-        let events = shim::read_log(&log);
+        let events = record_child();
         let filled = events
             .iter()
             .position(|event| matches!(event, Event::Ack(_)));
@@ -161,19 +153,24 @@ fn no_power_cut_during_a_compaction_looks_like_a_missing_file() {
     }
 
     for seed in seeds(1, 1) {
-        let scratch = shim::scratch();
-        let folder = scratch.path().join("disk");
-        let log = scratch.path().join("log");
-        fs::create_dir(&folder).unwrap();
-        let mut child = shim::child(&folder);
-        child.env("SHIM_LOG", &log);
-        assert!(shim::output(child).status.success());
-
-        let events = shim::read_log(&log);
+        let events = record_child();
         let cuts = crate::support::sample(0..=events.len());
         let mut random = Random::new(seed);
         cut_power_at(&events, &cuts, &mut random, |_| {});
     }
+}
+
+/// Runs the child of this test to its end, and returns its file system calls.
+fn record_child() -> Vec<Event> {
+    let scratch = shim::scratch();
+    let folder = scratch.path().join("disk");
+    let log = scratch.path().join("log");
+    fs::create_dir(&folder).unwrap();
+    let mut child = shim::child(&folder);
+    child.env("SHIM_LOG", &log);
+    assert!(shim::output(child).status.success());
+
+    shim::read_log(&log)
 }
 
 /// Cuts the power at random events from `first` on. Each store that results must have all

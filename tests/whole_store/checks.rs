@@ -11,8 +11,8 @@ use super::oracle::{Oracle, Promise, Promises, Subject, id_of, number_of, words_
 use super::plan::{TENANTS, TOPICS};
 use crate::support::files::paths_in;
 
-pub fn note_id(note: usize) -> String {
-    format!("note-{note}")
+pub fn note_id(topic: usize) -> String {
+    format!("note-{topic}")
 }
 
 /// Checks the promises about reads.
@@ -28,11 +28,11 @@ pub fn check_reads(
     for belief in node.host().tenant(TENANTS[tenant])?.beliefs().iter() {
         served.extend(belief.episodes().map(|id| number_of(id.as_str())));
     }
-    for note in 0..TOPICS {
+    for topic in 0..TOPICS {
         let episodes = space
-            .get(note_id(note))?
+            .get(note_id(topic))?
             .into_iter()
-            .flat_map(|note| note.episodes);
+            .flat_map(|stored| stored.episodes);
         served.extend(episodes.map(|id| number_of(id.as_str())));
     }
 

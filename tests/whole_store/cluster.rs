@@ -116,9 +116,9 @@ impl Cluster {
         match action {
             Action::Learn(topic) => self.learn(node, tenant, topic)?,
             Action::Overhear(choice) => self.overhear(node, tenant, choice)?,
-            Action::WriteNote(note) => self.write_note(node, tenant, note)?,
-            Action::RemoveNote(note) => self.remove_note(node, tenant, note)?,
-            Action::EraseNote(note) => self.erase_note(node, tenant, note)?,
+            Action::WriteNote(topic) => self.write_note(node, tenant, topic)?,
+            Action::RemoveNote(topic) => self.remove_note(node, tenant, topic)?,
+            Action::EraseNote(topic) => self.erase_note(node, tenant, topic)?,
             Action::RemoveBelief(topic) => self.remove_belief(node, tenant, topic)?,
             Action::EraseBelief(topic) => self.erase_belief(node, tenant, topic)?,
             Action::Retract(choice) => self.retract(node, tenant, choice)?,

@@ -33,7 +33,8 @@ pub enum Action {
     Dump,
     Load(usize),
     Restore(usize),
-    /// Pulls all tenants from a node, or catches up. Nodes are partitioned unless a step syncs them.
+    /// Pulls all tenants from a node, or catches up. Nodes are partitioned unless a step syncs
+    /// them.
     Pull(usize),
     /// Like `Pull` for a tenant's patterns or its tombstones, but cut after some responses.
     PullPartly(usize, usize),

@@ -38,9 +38,9 @@ impl Cluster {
         Ok(citations)
     }
 
-    fn episodes_in_note(&self, node: usize, tenant: usize, note: usize) -> Result<Vec<usize>> {
-        let note = self.nodes[node].space(tenant)?.get(note_id(note))?;
-        let episodes = note.into_iter().flat_map(|note| note.episodes);
+    fn episodes_in_note(&self, node: usize, tenant: usize, topic: usize) -> Result<Vec<usize>> {
+        let stored = self.nodes[node].space(tenant)?.get(note_id(topic))?;
+        let episodes = stored.into_iter().flat_map(|stored| stored.episodes);
         Ok(episodes.map(|id| number_of(id.as_str())).collect())
     }
 
@@ -104,29 +104,29 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn write_note(&mut self, node: usize, tenant: usize, note: usize) -> Result {
-        let episode = self.new_episode(tenant, Subject::Note(note));
-        let note = Observation::new(note_id(note))
+    pub(super) fn write_note(&mut self, node: usize, tenant: usize, topic: usize) -> Result {
+        let episode = self.new_episode(tenant, Subject::Note(topic));
+        let written = Observation::new(note_id(topic))
             .episodes([id_of(episode)])
             .text(format!("said {:<1000}.", words_of(episode)));
-        self.nodes[node].space(tenant)?.observe(note)?;
+        self.nodes[node].space(tenant)?.observe(written)?;
         self.promise(node, &[Kept], &[episode]);
         Ok(())
     }
 
-    pub(super) fn remove_note(&mut self, node: usize, tenant: usize, note: usize) -> Result {
-        let seen = self.episodes_in_note(node, tenant, note)?;
+    pub(super) fn remove_note(&mut self, node: usize, tenant: usize, topic: usize) -> Result {
+        let seen = self.episodes_in_note(node, tenant, topic)?;
         self.oracle.waive(&[Kept], &seen);
-        self.nodes[node].space(tenant)?.remove(note_id(note))?;
+        self.nodes[node].space(tenant)?.remove(note_id(topic))?;
         self.promise(node, &[Removed], &seen);
         Ok(())
     }
 
-    pub(super) fn erase_note(&mut self, node: usize, tenant: usize, note: usize) -> Result {
-        let seen = self.episodes_in_note(node, tenant, note)?;
+    pub(super) fn erase_note(&mut self, node: usize, tenant: usize, topic: usize) -> Result {
+        let seen = self.episodes_in_note(node, tenant, topic)?;
         self.oracle.waive(&[Kept], &seen);
         let space = self.nodes[node].space(tenant)?;
-        space.erase([note_id(note)], Duration::ZERO)?;
+        space.erase([note_id(topic)], Duration::ZERO)?;
         self.promise(node, &[Removed, Erased, ErasureRequested], &seen);
         Ok(())
     }

@@ -361,3 +361,33 @@ fn a_pull_that_meets_a_missing_first_file_falls_back_to_a_catch_up() {
     }
     assert_eq!(peer.space("space").unwrap().len(), Ok(21));
 }
+
+#[test]
+#[cfg(feature = "net")]
+fn an_older_log_does_not_undo_a_revocation() {
+    let directory = tempfile::tempdir().unwrap();
+    let [path, older] = ["store", "older"].map(|name| directory.path().join(name));
+    // Returns the number of decisions once the member list has been written and read.
+    let revoke_new_peer = || {
+        let store = Store::open(&path).unwrap();
+        let mut config = consilience::Config::default();
+        config.listen.push("/ip4/127.0.0.1/tcp/0".into());
+        store.cluster().connect(config).unwrap();
+        let peer = libp2p::PeerId::random().to_string().parse().unwrap();
+        store.cluster().revoke(&peer).unwrap();
+        for _ in 0..5 {
+            store.status().unwrap();
+            store.cluster().decisions().unwrap();
+        }
+        let count = store.cluster().decisions().unwrap().len();
+        store.close();
+        count
+    };
+
+    revoke_new_peer();
+    copy_path(&path.join("log"), &older);
+    revoke_new_peer();
+    delete_path(&path.join("log"));
+    copy_path(&older, &path.join("log"));
+    assert_eq!(revoke_new_peer(), 3);
+}

@@ -8,7 +8,7 @@
 //! pending until the list contains it. The saved state has a copy of all decisions, which applies
 //! after a restart until the list has been read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
 use libp2p::PeerId;
@@ -38,6 +38,8 @@ pub struct Membership {
     listed: Decisions,
     /// Local changes that are not in the list yet.
     pending: Changes,
+    /// The saved revocations that no read of the list has shown since the start.
+    unconfirmed: BTreeSet<PeerId>,
     read: Read,
 }
 
@@ -61,6 +63,7 @@ impl Membership {
             list,
             listed: Decisions::new(),
             pending,
+            unconfirmed: BTreeSet::new(),
             read: Read::Idle,
         }
     }
@@ -77,6 +80,9 @@ impl Membership {
             };
             if is_stored && peer.listed_in.as_ref() == Some(&membership.list) {
                 membership.listed.insert(peer.id, decision);
+                if decision == Decision::Revoked {
+                    membership.unconfirmed.insert(peer.id);
+                }
             } else {
                 membership.pending.insert(peer.id, Some(decision));
             }
@@ -172,8 +178,14 @@ impl Membership {
         });
 
         // While parts of the list are unread or damaged, earlier decisions remain in force.
+        self.unconfirmed
+            .retain(|peer| !list.decisions.contains_key(peer));
         if list.is_complete {
             self.listed.clear();
+            // Only an admission ends a revocation, so the log has lost these.
+            for peer in mem::take(&mut self.unconfirmed) {
+                self.pending.entry(peer).or_insert(Some(Decision::Revoked));
+            }
         }
         self.listed.extend(list.decisions);
         peers.set_decisions(self.decisions(), cx);

@@ -14,7 +14,7 @@ mod folder;
 mod key;
 mod markers;
 mod outcome;
-mod sealed;
+pub(crate) mod sealed;
 mod shared;
 mod space;
 

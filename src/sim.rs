@@ -18,6 +18,7 @@ pub mod network;
 mod oracle;
 mod plan;
 mod random;
+pub mod sealed;
 mod shrink;
 pub mod spread;
 mod stored;

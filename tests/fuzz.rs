@@ -4,6 +4,17 @@
 #[cfg(feature = "net")]
 #[path = "fuzz/overlay.rs"]
 mod overlay;
+#[cfg(test)]
+#[path = "fuzz/replay.rs"]
+mod replay;
+#[path = "fuzz/targets"]
+mod targets {
+    pub mod dumps;
+    pub mod filters;
+    pub mod remotes;
+    #[cfg(feature = "net")]
+    pub mod tickets;
+}
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -20,34 +31,18 @@ use consilience::replica::{
 };
 use consilience::sim::Random;
 use consilience::storage::{Disk, Files, Log, MemoryIndex, SpaceStorage, TemporaryFiles};
-use consilience::{Loaded, Store};
 use serde::{Deserialize, Serialize};
+
+pub use self::targets::dumps::dumps;
+pub use self::targets::filters::filters;
+pub use self::targets::remotes::remotes;
+#[cfg(feature = "net")]
+pub use self::targets::tickets::tickets;
 
 /// Two replicas must converge within this many pulls in each direction.
 const PULLS: usize = 8;
 /// Logs with more events per actor than this are too slow to repair while fuzzing.
 const EVENTS_MAX: u64 = 1 << 16;
-
-#[test]
-fn fuzz_targets_accept_their_corpora() {
-    type Target = fn(&[u8]);
-    let targets: &[(&str, Target)] = &[
-        ("frames", frames),
-        #[cfg(feature = "net")]
-        ("streams", streams),
-        ("events", events),
-        ("log", log),
-        ("dumps", dumps),
-    ];
-    for (name, target) in targets {
-        let corpus = format!("{}/tests/fuzz/corpus/{name}", env!("CARGO_MANIFEST_DIR"));
-        for input in std::fs::read_dir(corpus).unwrap() {
-            let input = input.unwrap().path();
-            println!("{}", input.display());
-            target(&std::fs::read(input).unwrap());
-        }
-    }
-}
 
 /// Delivers each frame both as a request and as a response, with each protocol. The replica must
 /// handle or reject it, and remain consistent.
@@ -332,7 +327,12 @@ fn log_files(mut input: &[u8]) -> std::io::Result<(TemporaryFiles, Vec<&[u8]>)> 
         if *checksum == [0; 4] {
             damaged.push(log.end());
         }
-        log.append(u16::from(*space), is_start, body)?;
+        // Markers and drop records have the highest space number.
+        let space = match *space {
+            u8::MAX => u16::MAX,
+            space => space.into(),
+        };
+        log.append(space, is_start, body)?;
         bodies.push(body);
         if !continues {
             log.end_write();
@@ -353,56 +353,6 @@ fn log_files(mut input: &[u8]) -> std::io::Result<(TemporaryFiles, Vec<&[u8]>)> 
     files.cut(0)?;
     files.tear(&bytes);
     Ok((files, bodies))
-}
-
-/// Treats the input as a dump, after correcting its hash. The store must reject or load it, and its
-/// own dump must then load into an identical store.
-pub fn dumps(input: &[u8]) {
-    let text = with_valid_hash(&String::from_utf8_lossy(input));
-    let store = Store::in_memory().unwrap();
-    let is_valid = load(&store, &text).is_ok();
-    let dumped = dump(&store);
-    if is_valid {
-        assert!(
-            load(&store, &text)
-                .unwrap()
-                .iter()
-                .all(|space| space.changed == 0)
-        );
-        assert_eq!(dump(&store), dumped);
-    }
-
-    let copy = Store::in_memory().unwrap();
-    assert!(load(&copy, &dumped).is_ok() || dumped.is_empty());
-    assert_eq!(dump(&copy), dumped);
-}
-
-/// The fuzzer cannot guess a dump's hash, so this takes the correct one from the error message.
-fn with_valid_hash(text: &str) -> String {
-    let error = load(&Store::in_memory().unwrap(), text)
-        .err()
-        .map(|error| error.to_string());
-    let hashes = error
-        .as_deref()
-        .and_then(|error| error.split_once("the hash of its patterns is "));
-    let Some((valid, hash)) = hashes.and_then(|(_, hashes)| hashes.split_once(", not ")) else {
-        return text.to_owned();
-    };
-    text.replacen(
-        &format!("\"root\":\"{hash}\""),
-        &format!("\"root\":\"{valid}\""),
-        1,
-    )
-}
-
-fn load(store: &Store, text: &str) -> Result<Vec<Loaded>, consilience::Error> {
-    store.load(&mut text.as_bytes(), None)
-}
-
-fn dump(store: &Store) -> String {
-    let mut text = Vec::new();
-    store.dump(&mut text).unwrap();
-    String::from_utf8(text).unwrap()
 }
 
 /// An in-memory store with a replica for each space.

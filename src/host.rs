@@ -51,12 +51,15 @@ impl Host {
     ///
     /// `node_id` must be empty or unique in the cluster. It is the default name of the node, and
     /// lets a server with an empty disk [replace its predecessor](crate::OpenOptions::replica).
+    ///
+    /// A command that has the store open, such as a backup, steps aside, and this call waits for
+    /// that. It fails with [`ErrorKind::Locked`] after a few seconds if another server keeps it.
     pub fn open(
         directory: impl AsRef<Path>,
         node_id: &str,
         settings: &ConnectionSettings,
     ) -> Result<Self> {
-        let mut options = Store::options();
+        let mut options = Store::options().claimed();
         let mut settings = settings.clone();
         if !node_id.trim().is_empty() {
             options = options.replica(node_id);

@@ -245,6 +245,8 @@ pub use store::{
 };
 pub use transfer::Loaded;
 #[doc(hidden)]
+pub use transfer::backup::BackupWriter;
+#[doc(hidden)]
 pub use transfer::load::Dumps;
 pub use writer::{Cursor, Damage, EmbeddingMatrix, Error, ErrorKind, ErrorReason, PastChange};
 

@@ -5,6 +5,7 @@
 //! difference and, for a shared store, takes over when the lock holder exits.
 
 mod access;
+mod backend;
 mod calls;
 mod claim;
 mod control;

@@ -64,3 +64,4 @@ pub use storage::{
     EventHashes, Excerpt, InPlace, IndexChange, Leaf, Loaded, Merge, Place, Places, Position,
     Record, State, Storage, Stored, Theirs, check_content, pattern_size,
 };
+pub use write::restore::RestoreActors;

@@ -4,9 +4,11 @@
 //! peer. Plain observations become new local writes. In both cases the entire input is validated
 //! and spooled to a temporary file before anything is stored.
 
+pub mod backup;
 mod dump;
 mod lines;
 pub mod load;
+mod parse;
 mod plain;
 mod spool;
 mod values;

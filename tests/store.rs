@@ -1,8 +1,11 @@
 //! Tests the public API on real directories: writes are durable, batches are atomic, and stores of
 //! every format open.
 
+mod backups;
 mod bounds;
 mod changes;
+#[cfg(feature = "net")]
+mod claims;
 mod clock;
 mod damage;
 mod descriptions;
@@ -13,6 +16,7 @@ mod fields;
 mod format0;
 mod large_patterns;
 mod processes;
+mod restores;
 mod rewrites;
 mod writer;
 

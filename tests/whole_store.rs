@@ -23,10 +23,8 @@ use crate::support::seeds;
 const SHRINK_RUNS_MAX: usize = 150;
 
 fn run(seed: u64, steps: &[Step]) {
-    let mut cluster = Cluster::new(seed);
-    for step in steps {
-        cluster.perform(*step);
-    }
+    let mut cluster = Cluster::new(seed, steps);
+    while cluster.perform_next() {}
     cluster.finish();
 }
 

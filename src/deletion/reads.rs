@@ -10,7 +10,7 @@ use crate::model::{Growth, Pattern, PatternId, SpaceName};
 use crate::replica::State;
 use crate::search::SearchHit;
 use crate::tombstone::Erased;
-use crate::writer::{DumpEnd, Page, PastChange, Result};
+use crate::writer::{DumpChanges, DumpEnd, Page, PastChange, Result};
 
 /// Removes the deleted episodes and their quotes from a result, or fails.
 pub type Redaction<T> = fn(&mut T, &SpaceName, &Erased) -> Result<()>;
@@ -111,6 +111,12 @@ impl Redact for BTreeMap<PatternId, Growth> {
 impl Redact for Page<State> {
     fn redact(&mut self, space: &SpaceName, deleted: &Erased) -> Result<()> {
         check_retracted(space, self.0.iter(), deleted)
+    }
+}
+
+impl Redact for DumpChanges {
+    fn redact(&mut self, space: &SpaceName, deleted: &Erased) -> Result<()> {
+        check_retracted(space, self.states.iter(), deleted)
     }
 }
 

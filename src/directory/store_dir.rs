@@ -139,6 +139,12 @@ impl Incarnation {
 impl StoreDir {
     /// Opens and locks the directory. A missing store is created, unless `must_exist` is set.
     pub fn open(directory: &Path, must_exist: bool) -> Result<Self> {
+        Self::open_with(directory, must_exist, || ())
+    }
+
+    /// Like [`StoreDir::open`]. Calls `on_locked` as soon as an existing store is locked, because
+    /// the whole log of a copy has to be read after that.
+    pub fn open_with(directory: &Path, must_exist: bool, on_locked: impl FnOnce()) -> Result<Self> {
         let context = |error: io::Error| {
             Error::from(error).context(&format!("cannot open {}", directory.display()))
         };
@@ -159,6 +165,7 @@ impl StoreDir {
         }
         let log_lock = lock_log(directory, is_read_only)?;
         if stored.is_some() && !is_read_only {
+            on_locked();
             platform::remove_leftovers(directory);
         }
 

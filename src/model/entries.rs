@@ -203,27 +203,30 @@ impl Entries {
         replica.is_named() && newest(false) > newest(true)
     }
 
-    /// Returns the data in `backup` that is missing here, packed into as few new entries as
-    /// possible. Skips opinions and description parts that have a current counterpart.
-    pub fn entries_to_restore(&self, backup: &Self) -> Vec<Entry> {
+    /// Returns the part of each entry in `backup` that is missing here. Skips superseded opinions,
+    /// and the opinions and description parts that have a current counterpart.
+    #[must_use]
+    pub fn entries_to_restore(&self, backup: &Self) -> Self {
         let mut opinions = newest_opinions(backup.opinions());
         for current in self.opinions() {
             opinions.remove(&current.replica);
         }
+        let parts = self.description_parts().complement();
+        let episodes = self.episodes();
 
-        let missing = self.description_parts().complement();
-        let mut descriptions: Vec<Description> = backup
-            .descriptions()
-            .filter_map(|description| description.only(missing))
-            .collect();
-        descriptions.dedup();
-
-        let episodes = backup
-            .episodes()
-            .difference(&self.episodes())
-            .cloned()
-            .collect();
-        Entry::pack(episodes, opinions.into_values(), descriptions)
+        let mut missing = Self::default();
+        for (dot, entry) in backup.iter() {
+            let description = entry.description.as_ref().and_then(|old| old.only(parts));
+            let part = Entry {
+                episodes: &entry.episodes - &episodes,
+                opinion: entry
+                    .opinion
+                    .filter(|old| opinions.get(&old.replica) == Some(old)),
+                description: description.map(Box::new),
+            };
+            missing.insert(dot.clone(), part);
+        }
+        missing
     }
 
     /// Returns the description parts present in at least one entry.

@@ -9,7 +9,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::description::{Content, Description, DescriptionParts};
-use super::ids::{Digest, Dot, EpisodeId, Hash4, PatternId};
+use super::ids::{Digest, Dot, EpisodeId, Hash4, PatternId, ReplicaId};
 use super::opinion::Opinion;
 
 /// The data that one event adds to a pattern, stored under the event's dot.
@@ -59,6 +59,15 @@ impl Entry {
             (!entry.is_empty()).then_some(entry)
         });
         entries.collect()
+    }
+
+    /// Returns the time and the author of the entry, if it records them.
+    pub fn signature(&self) -> Option<(u64, ReplicaId)> {
+        if let Some(opinion) = self.opinion {
+            return Some((opinion.at, opinion.replica));
+        }
+        let stamp = self.description.as_ref()?.stamp?;
+        Some((stamp.at, stamp.by))
     }
 
     /// Returns the digests of the description's content blobs.

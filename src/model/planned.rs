@@ -89,6 +89,29 @@ impl Planned {
         texts.iter().zip(1..).map(plan).collect()
     }
 
+    /// Like [`Planned::other_texts`], and removes the texts in `entries`. Plans nothing if there are
+    /// none.
+    pub fn replace_texts(
+        pattern: &PatternId,
+        entries: &Entries,
+        texts: &[Text],
+        now: Stamp,
+    ) -> Vec<Self> {
+        if !entries.has_text() {
+            return Vec::new();
+        }
+        let mut plans = Self::other_texts(pattern, texts, now);
+        if let Some(first) = plans.first_mut() {
+            first.removes = parts_of(
+                entries,
+                &BTreeSet::new(),
+                |_, _| false,
+                DescriptionParts::TEXT,
+            );
+        }
+        plans
+    }
+
     /// Plans an event that writes the description of the entry `dot` again, with those contents of
     /// `new` that it refers to and that are `missing`. Returns `None` if there are none.
     pub fn resupply(

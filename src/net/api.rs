@@ -138,10 +138,13 @@ impl Cluster<'_> {
     fn start_network(&self, config: Config, zone: Option<String>, start: Start) -> Result<()> {
         self.store.check_mode()?;
         let why = "another process has this store open, and only that process can connect it";
-        let local = self
-            .store
-            .local()
-            .ok_or_else(|| Error::locked(ErrorReason::StoreInUse, why))?;
+        // Never held during a call to the store, which would wait for it after a handover.
+        let local = || {
+            self.store
+                .local()
+                .ok_or_else(|| Error::locked(ErrorReason::StoreInUse, why))
+        };
+        let keyring = Keyring::of_open(local()?.store_dir().as_ref());
         let length = config.name.len();
         if length > NAME_MAX {
             return Err(invalid(format!(
@@ -150,7 +153,7 @@ impl Cluster<'_> {
         }
 
         let has_peers = start == Start::FromSettings && !config.peers.is_empty();
-        let mut files = Files::new(Keyring::of_open(local.store_dir().as_ref()));
+        let mut files = Files::new(keyring);
         if let Some(path) = config.cluster_key.clone() {
             files.keyring.check_not_shared()?;
             let usage = match start {
@@ -174,10 +177,12 @@ impl Cluster<'_> {
             zone: zone.clone(),
             is_offline: false,
         };
-        if let Some(network) = local.network() {
+        let network = local()?.network();
+        if let Some(network) = network {
             if start.is_immediate() {
                 network.listen()?;
             }
+            drop(network);
             // The running node keeps its settings, and a reconnect must use the same ones.
             if settings.spaces.is_some()
                 && self
@@ -201,6 +206,7 @@ impl Cluster<'_> {
             self.record_name(&config.name);
         }
 
+        let local = local()?;
         let was_connected = local
             .folder()
             .is_some_and(|path| path.join(NETWORK_KEY).exists());

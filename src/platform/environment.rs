@@ -19,6 +19,8 @@ pub enum Limit {
     Block,
     /// The episodes after which a feed starts a continuation.
     Continuation,
+    /// The bytes after which a page of patterns ends.
+    Page,
 }
 
 /// What a simulation provides in place of the real world. `None` keeps the real value.

@@ -3,40 +3,40 @@
 //! In shared mode, a call that is interrupted because the lock holder exits is retried, after
 //! attaching to the new lock holder or opening the store in this process. The file lock alone
 //! decides which process is the lock holder, and every call must be safe to retry.
+//!
+//! A server asks for the store with a [`Claim`]. A lock holder in shared mode then closes the store,
+//! and attaches to the server.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::RecvTimeoutError;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
+use super::backend::{Backend, Migrate};
 use super::calls::{Call, Reply, Request, dispatch};
 use super::claim::Claim;
-use super::control::ControlServer;
 use super::local::Local;
 use super::lock_holder;
 use super::remote::Remote;
 use super::remote::older::{self, Caller, Capability};
-use crate::directory::{StoreDir, no_store, with_format_warning};
+use crate::directory::{no_store, with_format_warning};
 use crate::model::SpaceName;
 use crate::platform::Stream;
 use crate::replica::{Client, Outcome, Replica, Storage, pull_with};
 use crate::storage::SledIndex;
-use crate::writer::{Erasure, Error, ErrorKind, ErrorReason, Result};
+use crate::writer::{Erasure, Error, ErrorKind, Result, lock};
 
-/// How long to wait for a process that is opening or closing a shared store.
-const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the process that has the store open checks whether a server is waiting for it.
+const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a process that is about to be suspended waits for running calls.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most attempts per call. A call that is interrupted this often is probably the cause, for
 /// example because its response is too large.
 const ATTEMPTS_MAX: usize = 10;
-
-/// Migrates the store in the given directory to the current format.
-pub type Migrate = fn(&Path) -> Result<()>;
 
 /// A handle to a store that is open in this process or in another one.
 pub struct Access {
@@ -45,19 +45,23 @@ pub struct Access {
     shared: OnceLock<PathBuf>,
     /// Whether to start background indexing after taking over.
     indexes_in_background: AtomicBool,
-    /// This process does not take over while another holds one of these.
-    claims: OnceLock<Vec<Arc<Claim>>>,
+    role: Mutex<Role>,
+    /// Whether the thread of [`Access::watch_claims`] has been started.
+    is_watched: AtomicBool,
 }
 
-enum Backend {
-    /// This process has the store open. The control server must be dropped before the store.
-    Local {
-        _control: Option<ControlServer>,
-        local: Arc<Local>,
-    },
-    /// Another process has the store open.
-    Remote(Remote),
-    Closed,
+/// How a process treats the claims of servers.
+#[derive(Clone)]
+enum Role {
+    /// Never gives the store up.
+    Exclusive,
+    /// Holds this claim, or keeps trying to take it.
+    Server(Arc<Claim>),
+    /// Steps aside for the holder of this claim, unless the program has connected the store with
+    /// settings of its own.
+    Shared(Arc<Claim>),
+    /// Steps aside for the holder of any of these claims.
+    Guest(Vec<Arc<Claim>>),
 }
 
 impl Access {
@@ -81,9 +85,26 @@ impl Access {
         let directory = std::path::absolute(directory)?;
         let backend = Backend::open_or_attach(&directory, must_exist, migrate, || false)?;
         Ok(Self {
+            role: Role::Shared(Claim::of_store(&directory).into()).into(),
             shared: directory.into(),
             ..Self::new(backend)
         })
+    }
+
+    /// Claims the store, and opens it once the lock holder has stepped aside. Fails if it does not.
+    pub fn claim(directory: &Path, must_exist: bool, migrate: Migrate) -> Result<Self> {
+        let claim = Claim::of_store(directory);
+        let backend = Backend::open_claimed(directory, must_exist, migrate, &claim)?;
+        Ok(Self::new(backend).with_claim(claim))
+    }
+
+    /// Makes this handle that of a server.
+    pub fn with_claim(self, claim: Claim) -> Self {
+        claim.try_take();
+        Self {
+            role: Role::Server(claim.into()).into(),
+            ..self
+        }
     }
 
     /// Attaches to the process that has the store open. Fails if there is none.
@@ -97,7 +118,7 @@ impl Access {
     /// Wraps a store that other processes cannot attach to.
     pub fn private(local: Local) -> Self {
         Self::new(Backend::Local {
-            _control: None,
+            service: None,
             local: Arc::new(local),
         })
     }
@@ -107,7 +128,8 @@ impl Access {
             backend: RwLock::new(Arc::new(backend)),
             shared: OnceLock::new(),
             indexes_in_background: AtomicBool::new(false),
-            claims: OnceLock::new(),
+            role: Mutex::new(Role::Exclusive),
+            is_watched: AtomicBool::new(false),
         }
     }
 
@@ -118,14 +140,71 @@ impl Access {
             .clone()
     }
 
-    /// Sets the claims that this process respects. Returns `false` if they were already set.
-    pub fn respect(&self, claims: Vec<Arc<Claim>>) -> bool {
-        self.claims.set(claims).is_ok()
+    /// Makes this process step aside for the claim on the store and for `others`, even if it is
+    /// connected. Has no effect on a server, or on a second call.
+    pub fn respect(&self, mut others: Vec<Arc<Claim>>) {
+        let Some(directory) = self.folder() else {
+            return;
+        };
+        let mut role = lock(&self.role);
+        if let Role::Exclusive | Role::Shared(_) = *role {
+            others.push(Claim::of_store(&directory).into());
+            *role = Role::Guest(others);
+        }
     }
 
-    pub fn is_claimed(&self) -> bool {
-        let mut claims = self.claims.get().into_iter().flatten();
-        claims.any(|claim| claim.is_held_by_other())
+    /// Starts a thread that repeats [`Access::follow_claims`] until the store is closed, unless
+    /// that is unnecessary. The thread calls `on_hand_over` whenever it has stepped aside.
+    pub fn watch_claims(self: &Arc<Self>, on_hand_over: impl Fn() + Send + 'static) -> Result<()> {
+        if matches!(self.role(), Role::Exclusive) || self.is_watched.swap(true, Ordering::Relaxed) {
+            return Ok(());
+        }
+
+        let access = Arc::downgrade(self);
+        let watch = move || loop {
+            thread::sleep(CLAIM_POLL_INTERVAL);
+            match access.upgrade() {
+                Some(access) if access.follow_claims() => on_hand_over(),
+                Some(access) if !matches!(access.role(), Role::Exclusive) => {}
+                _ => return,
+            }
+        };
+        thread::Builder::new()
+            .name("consilience-claim".into())
+            .spawn(watch)?;
+        Ok(())
+    }
+
+    /// Takes the claim of a server, or hands the store over to one. Returns `true` for the latter.
+    pub fn follow_claims(&self) -> bool {
+        // With a clone of the backend, this thread could be left to close the store.
+        let backend = self.backend.read().unwrap_or_else(PoisonError::into_inner);
+        let may_yield = match (self.role(), &**backend) {
+            (Role::Server(claim), _) => {
+                claim.try_take();
+                false
+            }
+            (Role::Shared(_), Backend::Local { local, .. }) => {
+                local.network().is_none() && !local.is_prepared()
+            }
+            (Role::Guest(_), Backend::Local { .. }) => true,
+            _ => false,
+        };
+        drop(backend);
+        may_yield && self.is_claimed() && self.hand_over().is_some()
+    }
+
+    fn role(&self) -> Role {
+        lock(&self.role).clone()
+    }
+
+    /// Whether another process holds a claim that this one respects.
+    fn is_claimed(&self) -> bool {
+        match self.role() {
+            Role::Exclusive | Role::Server(_) => false,
+            Role::Shared(claim) => claim.is_held_by_other(),
+            Role::Guest(claims) => claims.iter().any(|claim| claim.is_held_by_other()),
+        }
     }
 
     pub fn is_attached(&self) -> bool {
@@ -275,11 +354,14 @@ impl Access {
     /// This process does not reopen it until the returned guard is dropped.
     pub fn hand_over(&self) -> Option<impl Sized> {
         let mut backend = self.backend.write().unwrap_or_else(PoisonError::into_inner);
-        let Backend::Local { local, .. } = &**backend else {
+        let Backend::Local { local, service } = &**backend else {
             return None;
         };
         // Holding `store_dir` keeps the store locked until this function returns.
         let store_dir = local.store_dir()?;
+        if let Some(service) = service {
+            service.stop();
+        }
         let weak_local = Arc::downgrade(local);
         let closed = local.stop();
         *backend = Arc::new(Backend::Remote(Remote::lost(store_dir.folder())));
@@ -287,7 +369,7 @@ impl Access {
 
         while closed.recv_timeout(HAND_OVER_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             if weak_local.strong_count() > 0 {
-                // A slow call keeps the store open. Other processes will detect the suspension.
+                // A slow call keeps the store open. Others wait for it, or detect a suspension.
                 return Some(backend);
             }
         }
@@ -295,12 +377,28 @@ impl Access {
         Some(backend)
     }
 
+    /// Gives up the claim and the backend, after a handover that is in progress.
+    fn take_backend(&self) -> Arc<Backend> {
+        let mut backend = self.backend.write().unwrap_or_else(PoisonError::into_inner);
+        *lock(&self.role) = Role::Exclusive;
+        if let Backend::Local {
+            service: Some(service),
+            ..
+        } = &**backend
+        {
+            service.stop();
+        }
+        std::mem::replace(&mut *backend, Arc::new(Backend::Closed))
+    }
+
+    /// Has the effect of dropping this handle, even while the thread that watches claims holds it.
+    pub fn release(&self) {
+        drop(self.take_backend());
+    }
+
     /// See [`Store::close`](crate::Store::close).
     pub fn close(&self) {
-        let mut backend = self.backend.write().unwrap_or_else(PoisonError::into_inner);
-        let old = std::mem::replace(&mut *backend, Arc::new(Backend::Closed));
-        drop(backend);
-
+        let old = self.take_backend();
         let closed = match &*old {
             Backend::Local { local, .. } => local.stop(),
             _ => return,
@@ -314,74 +412,6 @@ impl Access {
 impl Caller for Access {
     fn call<T: DeserializeOwned>(&self, request: &Request<T>) -> Result<T> {
         Access::call(self, request)
-    }
-}
-
-impl Backend {
-    fn open(
-        directory: &Path,
-        must_exist: bool,
-        migrate: Migrate,
-        allows_takeover: bool,
-    ) -> Result<Self> {
-        migrate(directory)?;
-        let store_dir = StoreDir::open(directory, must_exist)?;
-        let directory = store_dir.folder().to_owned();
-        let mut local = Local::open(store_dir)?;
-        local.allows_takeover = allows_takeover;
-        let local = Arc::new(local);
-
-        let control = ControlServer::start(&directory, &local);
-        if let Err(error) = &control {
-            tracing::warn!(%error, "other processes cannot use this store");
-        }
-        Ok(Self::Local {
-            _control: control.ok(),
-            local,
-        })
-    }
-
-    /// Attaches to the lock holder, or opens the store if there is none and it is not claimed.
-    fn open_or_attach(
-        directory: &Path,
-        must_exist: bool,
-        migrate: Migrate,
-        is_claimed: impl Fn() -> bool,
-    ) -> Result<Self> {
-        let start = Instant::now();
-        loop {
-            match Remote::connect(directory) {
-                Ok(remote) => return Ok(Self::Remote(remote)),
-                Err(error) if error.suspended_process().is_some() => return Err(error),
-                // A failed connection is inconclusive. Only the lock shows whether there is a
-                // lock holder.
-                Err(_) => {}
-            }
-            let allows_takeover = true;
-            let opened = if is_claimed() {
-                let message = format!(
-                    "a server is about to open the store in {}",
-                    directory.display()
-                );
-                Err(Error::locked(ErrorReason::StoreInUse, message))
-            } else {
-                Self::open(directory, must_exist, migrate, allows_takeover)
-            };
-            match opened {
-                // The lock holder is in the middle of opening or closing the store.
-                Err(error)
-                    if error.kind() == ErrorKind::Locked && start.elapsed() < TAKE_OVER_TIMEOUT =>
-                {
-                    lock_holder::check(directory)?;
-                    thread::sleep(Duration::from_millis(10));
-                }
-                result => return result,
-            }
-        }
-    }
-
-    fn is_lost(&self) -> bool {
-        matches!(self, Self::Remote(remote) if remote.is_lost())
     }
 }
 

@@ -22,14 +22,14 @@ use crate::deletion::{EngineWrites, Shows, SpaceErasure, continuations, record_s
 use crate::model::codec::{encode, encode_fields};
 use crate::model::{
     Change, Digest, Dot, EpisodeId, Hash4, Key, Metadata, Pattern, PatternId, ReplicaId, SpaceName,
-    Versions,
+    Text, Versions,
 };
 use crate::replica::erasure::{self, Erasure, Progress, Review};
 use crate::replica::{BatchOutcome, Client, Next, Position, Response, State, VersionRow};
 use crate::search::{SearchHit, Selection};
 use crate::writer::{
-    Changes, Cursor, Damage, DumpEnd, Latencies, Page, PastChange, Reported, Result, SpaceReplica,
-    Writes,
+    Changes, Cursor, Damage, DumpChanges, DumpEnd, DumpStart, Latencies, Page, PastChange,
+    Reported, Result, SpaceReplica, Writes,
 };
 
 /// See [`Call::Version`].
@@ -155,7 +155,8 @@ calls! {
         => writer.states(&space, from)?;
     hashes = Hashes(space: SpaceName, dots: Vec<Dot>) -> Vec<Hash4>, Read, SHORT, encode, Nothing
         => writer.hashes(&space, dots)?;
-    end = End(space: SpaceName) -> Position, Read, SHORT, encode, ids(space) => writer.end(&space)?;
+    end = End(space: SpaceName) -> Position, Read, SHORT, encode, ids(space)
+        => writer.start_dump(&space)?.position;
     changes_since = ChangesSince(space: SpaceName, since: Position)
         -> DumpEnd, Read, SHORT, encode, content(space)
         => writer.changes_since(&space, since)?;
@@ -333,6 +334,16 @@ calls! {
         => writer.inspect(&space, |replica| Ok(replica.has_damaged_log()))?;
     end_repair = EndRepair(space: SpaceName, merged: Versions) -> (), Write, LONG, encode, Nothing
         => writer.run(&space, move |replica| replica.end_repair(&merged))?;
+    start_dump = StartDump(space: SpaceName) -> DumpStart, Read, LONG, encode_fields, ids(space)
+        => writer.start_dump(&space)?;
+    /// Like `ChangesSince`, but does not need the log.
+    dump_changes = DumpChanges(space: SpaceName, start: DumpStart, of: Arc<BTreeMap<Key, Digest>>)
+        -> DumpChanges, Read, LONG, encode, content(space)
+        => writer.dump_changes(&space, start, of)?;
+    /// Replaces the texts of a pattern with several that conflict.
+    set_texts = SetTexts(space: SpaceName, id: PatternId, texts: Vec<Text>)
+        -> (), Write, LONG, encode, Nothing
+        => writer.set_texts(space, id, texts)?;
 
     // Older forms of `SearchWhere` and `SimilarWhere`. Only `remote/older.rs` creates them.
     search = Search(space: SpaceName, words: String, count: usize)

@@ -5,7 +5,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Once, OnceLock};
 
 use super::lock_holder;
@@ -30,6 +30,11 @@ impl Claim {
         }
     }
 
+    /// Refers to the claim on the store in `directory`, without taking it.
+    pub fn of_store(directory: &Path) -> Self {
+        Self::new(directory.join("CLAIM"))
+    }
+
     /// Takes the claim if that is possible now. Call this repeatedly, because even a look at the
     /// claim by another process makes it fail.
     pub fn try_take(&self) {
@@ -39,7 +44,7 @@ impl Claim {
             self.warning.call_once(|| {
                 let path = self.path.display();
                 let why = platform::with_owner(error, &self.path);
-                tracing::warn!("cannot lock {path}, so assistants will not step aside: {why}");
+                tracing::warn!("cannot lock {path}, so other processes will not step aside: {why}");
             });
         }
     }

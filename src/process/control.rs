@@ -4,6 +4,9 @@
 //! Each message is a 4-byte little-endian length followed by a `codec`-encoded value. The client
 //! sends a [`Call`] and the server replies with a [`Response`]. Each connection has its own thread,
 //! which holds a strong reference to the store only while it executes a call.
+//!
+//! The socket exists from before the store is opened until after it is closed. Both can take
+//! minutes, during which the handshake fails with [`in_transition`], so that others know to wait.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -22,7 +25,7 @@ use super::local::Local;
 use super::request::{SHORT, decode};
 use super::response::Response;
 use crate::model::codec::encode;
-use crate::platform::{self, FileInfo, Listener, Stream};
+use crate::platform::{self, FileInfo, Listener, Stream, environment};
 use crate::replica::Client;
 use crate::writer::{Error, ErrorKind, ErrorReason, Result, lock};
 
@@ -40,19 +43,36 @@ const WAIT_MAX_MS: u64 = 1000;
 const UNKNOWN_CALL: &str = "the process that has the store open runs an older version of consilience, which does not \
                             support this: restart that process (its PID is in the store's LOCK file)";
 
-/// Serves calls from other processes until it is dropped.
+/// The response to a handshake while the store is being opened or closed.
+pub fn in_transition() -> Error {
+    let message = "another process is opening or closing the store";
+    Error::new(ErrorKind::NotFound, message)
+}
+
+/// The store that new connections get.
+type Target = Arc<Mutex<Weak<Local>>>;
+
+/// Passes calls to a store until it is dropped.
+pub struct Service {
+    target: Target,
+    connections: Connections,
+}
+
+/// Accepts connections from other processes until it is dropped.
 pub struct ControlServer {
     path: PathBuf,
     socket: FileInfo,
     is_stopped: Arc<AtomicBool>,
+    target: Target,
     connections: Connections,
     thread: Option<JoinHandle<()>>,
 }
 
 impl ControlServer {
     /// Starts listening in the store's directory. Only the owner can connect to the socket.
-    pub fn start(directory: &Path, local: &Arc<Local>) -> io::Result<Self> {
-        let path = directory.join(SOCKET);
+    pub fn start(directory: &Path) -> io::Result<Self> {
+        // The working directory may change later.
+        let path = std::path::absolute(directory)?.join(SOCKET);
         // A killed process leaves a stale socket behind, which would make `bind` fail.
         drop(platform::remove_file(&path));
         let listener = Listener::bind(&path)?;
@@ -62,17 +82,31 @@ impl ControlServer {
         let connections = Connections::default();
         let stopped = is_stopped.clone();
         let thread_connections = connections.clone();
-        let local = Arc::downgrade(local);
+        let target = Target::default();
+        let thread_target = target.clone();
+        let run = move || accept(listener, &stopped, &thread_target, &thread_connections);
         let thread = thread::Builder::new()
             .name("consilience-control".into())
-            .spawn(move || accept(listener, &stopped, &local, &thread_connections))?;
+            .spawn(environment::inherit(run))?;
         Ok(Self {
             path,
             socket,
             is_stopped,
+            target,
             connections,
             thread: Some(thread),
         })
+    }
+
+    /// Starts to serve a store, which keeps this server running until it has closed.
+    pub fn serve(self, local: &Arc<Local>) -> Service {
+        *lock(&self.target) = Arc::downgrade(local);
+        let service = Service {
+            target: self.target.clone(),
+            connections: self.connections.clone(),
+        };
+        local.control.get_or_init(|| Box::new(self));
+        service
     }
 }
 
@@ -88,7 +122,20 @@ impl Drop for ControlServer {
             }
             drop(platform::remove_file(&self.path));
         }
+        self.connections.disconnect_idle();
+    }
+}
 
+impl Service {
+    /// Tells new connections that the store is closing.
+    pub fn stop(&self) {
+        *lock(&self.target) = Weak::new();
+    }
+}
+
+impl Drop for Service {
+    fn drop(&mut self) {
+        self.stop();
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while self.connections.are_in_use() && Instant::now() < deadline {
             thread::sleep(Duration::from_millis(5));
@@ -100,7 +147,7 @@ impl Drop for ControlServer {
 fn accept(
     mut listener: Listener,
     is_stopped: &AtomicBool,
-    local: &Weak<Local>,
+    target: &Target,
     connections: &Connections,
 ) {
     for number in 0.. {
@@ -122,12 +169,12 @@ fn accept(
             continue;
         }
 
-        let local = local.clone();
+        let local = lock(target).clone();
         let thread_connections = connections.clone();
         let serve = move || serve(stream, number, &local, &thread_connections);
         if let Err(error) = thread::Builder::new()
             .name("consilience-call".into())
-            .spawn(serve)
+            .spawn(environment::inherit(serve))
         {
             tracing::warn!(%error, "cannot spawn a thread to serve another process");
             lock(&connections.0).remove(&number);
@@ -145,7 +192,12 @@ fn serve(mut stream: Stream, number: u64, store: &Weak<Local>, connections: &Con
             Err(error) if !is_store_error(&error) => break,
             call => call.map_err(|_| Error::locked(ErrorReason::ProcessTooOld, UNKNOWN_CALL)),
         };
-        let Some(local) = store.upgrade() else { break };
+        let Some(local) = store.upgrade() else {
+            if matches!(call, Ok(Call::Version(_))) {
+                drop(respond(&mut stream, Err(in_transition())));
+            }
+            break;
+        };
 
         let is_watching = matches!(call, Ok(Call::Changes(..)));
         if let Ok(Call::Changes(_, _, wait)) = &mut call {

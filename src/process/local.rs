@@ -57,6 +57,8 @@ pub struct Local {
     pub search: Arc<Search>,
     pub writer: Writer,
     log: Arc<dyn Files>,
+    /// Holds the control server, which tells other processes that the store is still closing.
+    pub(super) control: OnceLock<Box<dyn Send + Sync>>,
     /// Holds the directory lock. `None` for an in-memory store.
     store_dir: Option<Arc<StoreDir>>,
     /// Dropped last, which signals [`Store::close`](crate::Store::close) that the store is closed.
@@ -136,6 +138,7 @@ impl Local {
             search,
             writer,
             log,
+            control: OnceLock::new(),
             store_dir,
             closing: Mutex::default(),
         })
@@ -402,8 +405,7 @@ impl Local {
         *lock(&self.prepared_network) = Some(prepared);
     }
 
-    /// Whether [`Local::connect_later`] was called.
-    #[cfg(feature = "net")]
+    /// Whether the network has settings with which it can start later.
     pub fn is_prepared(&self) -> bool {
         lock(&self.prepared_network).is_some()
     }

@@ -310,7 +310,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let local = Local::in_memory().unwrap();
         let local = Arc::new(local);
-        let _server = ControlServer::start(directory.path(), &local).unwrap();
+        let _server = ControlServer::start(directory.path())
+            .unwrap()
+            .serve(&local);
         let mut stream = open_connection(directory.path()).unwrap();
         send(&mut stream, &Later::Unknown(1)).unwrap();
         let error = receive::<Response>(&mut stream).unwrap().0.unwrap_err();

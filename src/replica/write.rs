@@ -1,15 +1,17 @@
 //! Local writes: choosing the actor, and turning a change into events.
 
+pub(super) mod restore;
+
 use std::collections::BTreeMap;
 
 use super::error::{Error, Result, unless_damaged};
 use super::rules::Rule;
 use super::state::Replica;
-use super::storage::{Excerpt, State, Storage};
+use super::storage::{Excerpt, Storage};
 use crate::model::codec::{self, content_digest, event_hash};
 use crate::model::{
-    Actor, Author, Change, Content, ContentDigests, Digest, Dot, EPISODES_MAX, Event, Invalid,
-    Observation, Parts, PatternId, Planned, Removed,
+    Actor, Author, Change, ContentDigests, Digest, Dot, Event, Observation, Parts, PatternId,
+    Planned, Removed,
 };
 
 /// Target maximum size of an event in bytes; larger changes are split into several events. Leaves
@@ -156,36 +158,6 @@ impl<S: Storage + ?Sized> Replica<S> {
             .contents
             .extend(stored.unwrap_or_default().into_values());
         Ok(())
-    }
-
-    /// Restores the parts of a backed-up pattern that this replica is missing. They are written as
-    /// new events, because a CRDT merge would honor their removal. Opinions keep their authors and
-    /// timestamps.
-    pub fn bring_back(&mut self, state: &State) -> Result<Vec<Event>> {
-        let entries = self.entries(&state.pattern)?;
-        let count = entries.episodes().union(&state.entries.episodes()).count();
-        if count > EPISODES_MAX {
-            return Err(Invalid::Episodes(count).into());
-        }
-        let mut events = Vec::new();
-        for writes in entries.entries_to_restore(&state.entries) {
-            let referenced: Vec<Digest> = writes.contents().collect();
-            let is_referenced =
-                |content: &&Content| referenced.contains(&content_digest(&state.pattern, content));
-            let contents = state
-                .contents
-                .iter()
-                .filter(is_referenced)
-                .cloned()
-                .collect();
-            let planned = Planned {
-                writes,
-                contents,
-                ..Planned::default()
-            };
-            events.extend(self.write_plan(&state.pattern, planned, false)?);
-        }
-        Ok(events)
     }
 
     /// The actor of the next local write.

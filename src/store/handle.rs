@@ -29,8 +29,6 @@ pub(crate) enum Mode {
 
 /// How often an attached process checks whether the process that has the store open has exited.
 const OWNER_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the process that has the store open checks whether a server is waiting for it.
-const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The stores of this process, for [`Store::hand_over_all`].
 static STORES: Mutex<Vec<Weak<Inner>>> = Mutex::new(Vec::new());
@@ -48,13 +46,19 @@ static STORES: Mutex<Vec<Weak<Inner>>> = Mutex::new(Vec::new());
 pub struct Store(Arc<Inner>);
 
 struct Inner {
-    access: Access,
+    access: Arc<Access>,
     mode: Mode,
     /// Callback to run when this process reopens the store. See [`Store::after_hand_over`].
     on_reopen: Mutex<Option<OpenCallback>>,
     views: Arc<Views>,
     feed_counters: Mutex<BTreeMap<SpaceName, FeedCounters>>,
     first_sync: Mutex<FirstSync>,
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.access.release();
+    }
 }
 
 type OpenCallback = Arc<dyn Fn(&Store) -> Result<()> + Send + Sync>;
@@ -82,7 +86,7 @@ impl Store {
         }
 
         let store = Arc::new(Inner {
-            access,
+            access: Arc::new(access),
             mode,
             on_reopen: Mutex::default(),
             views,
@@ -123,37 +127,25 @@ impl Store {
         }
     }
 
-    /// From now on, leaves the store to any other process that holds one of `claims`, and attaches
-    /// to it. Only the first call has an effect. Fails if it cannot start a thread.
+    /// From now on, leaves the store to any other process that claims it or holds one of `claims`,
+    /// even if this one is connected. Only the first call has an effect. Fails if it cannot start a
+    /// thread.
     #[doc(hidden)]
     pub fn respect_claims(&self, claims: Vec<Arc<Claim>>) -> Result<()> {
-        if !self.0.access.respect(claims) {
-            return Ok(());
-        }
-        self.hand_over_if_claimed();
-
-        let store = Arc::downgrade(&self.0);
-        let watch = move || {
-            while let Some(store) = store.upgrade().map(Self)
-                && store.directory().is_some()
-            {
-                store.hand_over_if_claimed();
-                drop(store);
-                thread::sleep(CLAIM_POLL_INTERVAL);
-            }
-        };
-        thread::Builder::new()
-            .name("consilience-claim".into())
-            .spawn(watch)?;
-        Ok(())
-    }
-
-    fn hand_over_if_claimed(&self) {
-        let access = &self.0.access;
-        if !access.is_attached() && access.is_claimed() {
-            drop(access.hand_over());
+        self.0.access.respect(claims);
+        if self.0.access.follow_claims() {
             self.reconnect_when_opened();
         }
+        self.watch_claims()
+    }
+
+    pub(super) fn watch_claims(&self) -> Result<()> {
+        let store = Arc::downgrade(&self.0);
+        self.0.access.watch_claims(move || {
+            if let Some(store) = store.upgrade() {
+                Self(store).reconnect_when_opened();
+            }
+        })
     }
 
     fn reconnect_when_opened(&self) {
@@ -188,8 +180,8 @@ impl Store {
     }
 
     /// Returns whether the process that has the store open has opened it as
-    /// [shared](crate::OpenOptions::shared). If not, that program cannot start again once another
-    /// process has taken over. Fails if it runs an earlier version.
+    /// [shared](crate::OpenOptions::shared). If not, that program may fail to start again once
+    /// another process has taken over. Fails if it runs an earlier version.
     pub fn allows_takeover(&self) -> Result<bool> {
         self.call(&Call::allows_takeover())
     }

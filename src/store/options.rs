@@ -6,7 +6,7 @@ use super::format0;
 use super::handle::{Mode, Store};
 use crate::directory::with_denial;
 use crate::model::ReplicaId;
-use crate::process::Access;
+use crate::process::{Access, Claim};
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
 /// Options for opening a store, returned by [`Store::options`].
@@ -31,6 +31,7 @@ pub struct OpenOptions {
     sharing: Sharing,
     mode: Mode,
     create: bool,
+    claims: bool,
     replica: Option<String>,
 }
 
@@ -61,6 +62,7 @@ impl Store {
             sharing: Sharing::Exclusive,
             mode: Mode::ReadWrite,
             create: true,
+            claims: false,
             replica: None,
         }
     }
@@ -70,12 +72,21 @@ impl OpenOptions {
     /// Lets several processes use the store. Overrides [`attached`](Self::attached).
     ///
     /// The first process opens the store and the others forward their calls to it. When it exits,
-    /// another process takes over and interrupted calls are retried.
+    /// another process takes over and interrupted calls are retried. It also steps aside for
+    /// `Host::open` and `consilience serve`, unless it has connected the store itself.
     ///
     /// Only the process that has the store open can connect it to peers. See
     /// [`Store::when_opened`].
     pub fn shared(mut self) -> Self {
         self.sharing = Sharing::Shared;
+        self
+    }
+
+    /// Opens the store for a server: processes that [share](Self::shared) it step aside, and
+    /// opening waits for that.
+    #[doc(hidden)]
+    pub fn claimed(mut self) -> Self {
+        self.claims = true;
         self
     }
 
@@ -138,6 +149,9 @@ impl OpenOptions {
         };
 
         let access = match self.sharing {
+            Sharing::Exclusive if self.claims => Access::claim(directory, must_exist, migrate),
+            Sharing::Shared if self.claims => Access::share(directory, must_exist, migrate)
+                .map(|access| access.with_claim(Claim::of_store(directory))),
             Sharing::Exclusive => Access::open(directory, must_exist, migrate),
             Sharing::Shared => Access::share(directory, must_exist, migrate),
             Sharing::Attached => Access::attach(directory),
@@ -150,6 +164,7 @@ impl OpenOptions {
         if let (Some(name), Mode::ReadWrite) = (&self.replica, self.mode) {
             take_name(&store, name)?;
         }
+        store.watch_claims()?;
         Ok(store)
     }
 }

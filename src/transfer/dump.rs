@@ -5,25 +5,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
+use std::sync::Arc;
 
 use serde::Serialize;
 
+use super::Digests;
 use super::lines::{EventHasher, FORMATS, HashesLine, Header, PatternLine, Trailer};
-use crate::model::{Actor, Dot, Entries, Hash4, Key, ReplicaId, Versions};
+use crate::model::codec::{entries_digest, key};
+use crate::model::{Actor, Digest, Dot, Entries, Hash4, Key, PatternId, ReplicaId, Versions};
 use crate::process::Call;
-use crate::replica::{Position, State};
-use crate::store::{Space, Store};
-use crate::writer::{DumpEnd, ErrorKind, Result};
+use crate::replica::State;
+use crate::store::Space;
+use crate::writer::{DumpStart, Error, ErrorKind, Result};
 
 /// The approximate number of event hashes to read per call.
 const HASH_BATCH_SIZE: usize = 8192;
 /// How often a read is tried. Only a write at the same instant makes another attempt worthwhile.
 const READ_TRIES: usize = 8;
+/// The most calls for the patterns that have changed. Each returns up to 128 MiB of them.
+const ROUNDS_MAX: usize = 64;
 
 struct Dumper<'a> {
     space: &'a Space,
     output: &'a mut dyn Write,
     event_hasher: EventHasher,
+    /// The patterns read so far.
+    digests: Arc<Digests>,
+    /// The ids of the patterns on all pages, in key order.
+    ids: Vec<(Key, PatternId)>,
     /// The dots of all events written so far.
     dots: BTreeSet<Dot>,
     /// The replicas that the written entries name.
@@ -31,122 +40,142 @@ struct Dumper<'a> {
 }
 
 impl Space {
-    /// Writes the space as JSON lines that [`Store::load`] can read. Equal replicas produce
-    /// identical bytes.
+    /// Writes the space as JSON lines that [`Store::load`](crate::Store::load) can read. Equal
+    /// replicas produce identical bytes. Writes may continue, and the dump holds the state at one
+    /// instant near its end.
     ///
     /// Fails with [`ErrorKind::Busy`] rather than write a deleted episode that the store cannot
     /// retract yet, for example because its disk is full.
     pub fn dump(&self, output: &mut dyn Write) -> Result<()> {
-        self.dump_with_authors(output).map(drop)
-    }
-
-    fn dump_with_authors(&self, output: &mut dyn Write) -> Result<BTreeSet<ReplicaId>> {
-        // Rows with zero events mark forked actors. They are read first, so a fork detected during
-        // this dump only appears in the next dump.
-        let rows = match self.compare(&[]) {
-            // A lock holder without this call does not detect forks.
-            Err(error) if error.is_unsupported() => Vec::new(),
-            rows => rows?,
-        };
-        let start: Position = self.call(Call::end)?;
-        let format: u32 = self.call(|_| Call::format())?;
-        let dump = if format < 3 { FORMATS[0] } else { FORMATS[1] };
-
-        let mut dumper = Dumper {
-            space: self,
-            output,
-            event_hasher: EventHasher::default(),
-            dots: BTreeSet::new(),
-            authors: BTreeSet::new(),
-        };
-        dumper.write_line(&Header {
-            dump,
-            space: self.name().to_owned(),
-        })?;
-
-        let mut cursor = Some(Key::default());
-        while let Some(from) = cursor {
-            let (states, next): (Vec<State>, _) =
-                retry_if_busy(|| self.call(|space| Call::states(space, from)))?;
-            dumper.write_states(states)?;
-            cursor = next;
-        }
-
-        // Read the version vector and the patterns changed since `start` at the same instant.
-        let DumpEnd {
-            versions,
-            root,
-            patterns,
-            changed,
-        } = retry_if_busy(|| self.call(|space| Call::changes_since(space, start)))?;
-        let changed = changed.into_iter().map(|(pattern, state)| {
-            let removed = || State {
-                pattern,
-                entries: Entries::default(),
-                contents: Vec::new(),
-            };
-            state.unwrap_or_else(removed)
-        });
-        dumper.write_states(changed.collect())?;
-
-        dumper.write_hashes(&versions)?;
-        for fork in rows.iter().filter(|row| row.events == 0) {
-            dumper.write_hashes_of(fork.actor, &[])?;
-        }
-
-        let versions = versions
-            .iter()
-            .map(|dot| (dot.actor.to_string(), dot.counter))
-            .collect();
-        let hash = Some(dumper.event_hasher.finish(&versions));
-        dumper.write_line(&Trailer {
-            patterns,
-            root: root.to_string(),
-            versions,
-            hash,
-        })?;
-        dumper.output.flush()?;
-        Ok(dumper.authors)
+        let (trailer, _) = write_body(self, self.call(Call::start_dump)?, output)?;
+        write_line(output, &trailer)?;
+        Ok(output.flush()?)
     }
 }
 
-impl Store {
-    /// Writes a backup of the store: the output of [`Space::dump`] for each space, concatenated.
-    pub fn dump(&self, output: &mut dyn Write) -> Result<()> {
-        self.dump_with_authors(output).map(drop)
+/// Writes a dump up to its last line. Returns that line, and the replicas that the patterns name.
+pub fn write_body(
+    space: &Space,
+    start: DumpStart,
+    output: &mut dyn Write,
+) -> Result<(Trailer, BTreeSet<ReplicaId>)> {
+    // Rows with zero events mark forked actors. They are read first, so a fork detected during
+    // this dump only appears in the next dump.
+    let rows = match space.compare(&[]) {
+        // A lock holder without this call does not detect forks.
+        Err(error) if error.is_unsupported() => Vec::new(),
+        rows => rows?,
+    };
+    let format: u32 = space.call(|_| Call::format())?;
+    let header = Header {
+        dump: if format < 3 { FORMATS[0] } else { FORMATS[1] },
+        space: space.name().to_owned(),
+    };
+    write_line(output, &header)?;
+
+    let mut dumper = Dumper {
+        space,
+        output,
+        event_hasher: EventHasher::default(),
+        digests: Arc::default(),
+        ids: Vec::new(),
+        dots: BTreeSet::new(),
+        authors: BTreeSet::new(),
+    };
+    dumper.write_pages()?;
+    let (versions, root) = dumper.write_changes(start)?;
+    dumper.write_hashes(&versions)?;
+    for fork in rows.iter().filter(|row| row.events == 0) {
+        dumper.write_hashes_of(fork.actor, &[])?;
     }
 
-    /// Like [`Store::dump`], and returns the ids of the replicas that the dumped patterns name.
-    #[doc(hidden)]
-    pub fn dump_with_authors(&self, output: &mut dyn Write) -> Result<BTreeSet<String>> {
-        let mut authors = BTreeSet::new();
-        for name in self.spaces()? {
-            let space = self.space(name)?;
-            authors.extend(space.dump_with_authors(output)?);
-            if let Some(tombstones) = space.replication().tombstones()? {
-                tombstones.dump(output)?;
-            }
-        }
-        Ok(authors.iter().map(ToString::to_string).collect())
-    }
+    let versions = versions
+        .iter()
+        .map(|dot| (dot.actor.to_string(), dot.counter))
+        .collect();
+    let trailer = Trailer {
+        patterns: dumper.digests.len() as u64,
+        root: root.to_string(),
+        hash: Some(dumper.event_hasher.finish(&versions)),
+        versions,
+        more: false,
+    };
+    Ok((trailer, dumper.authors))
 }
 
-/// Repeats a read that has met a deleted episode, which the next read retracts first.
-fn retry_if_busy<T>(read: impl Fn() -> Result<T>) -> Result<T> {
-    for _ in 1..READ_TRIES {
-        match read() {
-            Err(error) if error.kind() == ErrorKind::Busy => {}
-            result => return result,
-        }
-    }
-    read()
+pub fn write_line(output: &mut dyn Write, line: &impl Serialize) -> Result<()> {
+    let mut text = serde_json::to_vec(line).map_err(io::Error::from)?;
+    text.push(b'\n');
+    Ok(output.write_all(&text)?)
 }
 
 impl Dumper<'_> {
-    fn write_line(&mut self, line: &impl Serialize) -> Result<()> {
-        let mut text = serde_json::to_vec(line).map_err(io::Error::from)?;
-        text.push(b'\n');
-        Ok(self.output.write_all(&text)?)
+    fn write_pages(&mut self) -> Result<()> {
+        let mut cursor = Some(Key::default());
+        while let Some(from) = cursor {
+            let states;
+            (states, cursor) = self.read(|| self.space.call(|space| Call::states(space, from)))?;
+            for state in &states {
+                let key = self.remember(state);
+                self.ids.push((key, state.pattern.clone()));
+            }
+            self.write_states(states)?;
+        }
+        debug_assert!(self.ids.is_sorted());
+        Ok(())
+    }
+
+    /// Writes the patterns that have changed since their page, and returns the version vector and
+    /// the root that result. All are read first, because a slow output would never catch up.
+    fn write_changes(&mut self, start: DumpStart) -> Result<(Versions, Digest)> {
+        let mut pending = BTreeMap::new();
+        for _ in 0..ROUNDS_MAX {
+            let request = |space| Call::dump_changes(space, start, self.digests.clone());
+            let changes = self.read(|| self.space.call(request))?;
+            for state in changes.states {
+                pending.insert(self.remember(&state), state);
+            }
+            for key in changes.removed {
+                Arc::make_mut(&mut self.digests).remove(&key);
+                pending.remove(&key);
+                if let Ok(index) = self.ids.binary_search_by_key(&key, |(key, _)| *key) {
+                    let removed = State {
+                        pattern: self.ids[index].1.clone(),
+                        entries: Entries::default(),
+                        contents: Vec::new(),
+                    };
+                    pending.insert(key, removed);
+                }
+            }
+
+            if let Some(end) = changes.end {
+                self.write_states(pending.into_values().collect())?;
+                return Ok(end);
+            }
+        }
+        let message = "the space changes faster than it can be read: try again";
+        Err(Error::new(ErrorKind::Busy, message))
+    }
+
+    /// Records the digest of a pattern, and returns its key.
+    fn remember(&mut self, state: &State) -> Key {
+        let key = key(self.space.name(), &state.pattern);
+        Arc::make_mut(&mut self.digests).insert(key, entries_digest(&state.entries));
+        key
+    }
+
+    /// Repeats a read that has met a deleted episode. The next read retracts it first, once the
+    /// merge that may have brought it is finished.
+    fn read<T>(&self, read: impl Fn() -> Result<T>) -> Result<T> {
+        for _ in 1..READ_TRIES {
+            match read() {
+                Err(error) if error.kind() == ErrorKind::Busy && !error.is_about_a_drop() => {
+                    self.space.call(Call::start_dump)?;
+                }
+                result => return result,
+            }
+        }
+        read()
     }
 
     /// Pairs each dot with the hash of its event.
@@ -171,7 +200,7 @@ impl Dumper<'_> {
         for state in states {
             let line = PatternLine::new(&state, &hashes);
             self.event_hasher.add_pattern(&line);
-            self.write_line(&line)?;
+            write_line(self.output, &line)?;
         }
         self.dots.extend(hashes.into_keys());
         Ok(())
@@ -215,6 +244,6 @@ impl Dumper<'_> {
             hashes,
         };
         self.event_hasher.add_hashes(&line);
-        self.write_line(&line)
+        write_line(self.output, &line)
     }
 }

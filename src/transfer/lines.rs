@@ -20,6 +20,9 @@
 //! pattern. The hashes detect forks, in which two processes have used the same actor. An empty
 //! `hashes` marks a known fork; see `replica/forks.rs`.
 //!
+//! A backup is a series of such dumps. Each but the last ends with `"more":true`, so that a reader
+//! notices if the rest is missing.
+//!
 //! Future releases may add new kinds of lines, and new fields anywhere except inside `events`.
 //! Readers ignore and report both.
 //!
@@ -131,6 +134,9 @@ pub struct Trailer {
     pub versions: BTreeMap<String, u64>,
     /// See [`EventHasher`]. Older dumps have none.
     pub hash: Option<String>,
+    /// Whether the dump of another space follows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub more: bool,
 }
 
 /// Computes the hash in the last line, which covers the identifiers of all events in line order,

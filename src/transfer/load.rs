@@ -1,28 +1,18 @@
-//! Reads, validates and loads dumps in the format described in `lines.rs`.
+//! Loads, restores and opens dumps.
 //!
-//! Each dump is spooled and checked against the pattern count, Merkle root and hash in its last
-//! line. It is then opened as a temporary replica from which the store pulls, so loading has the
+//! A validated dump is opened as a temporary replica from which the store pulls, so loading has the
 //! same merge semantics as a sync.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::{self, BufRead};
 use std::sync::Arc;
 use std::{env, mem};
 
-use crdts::CmRDT;
-use serde_json::{Map, Value};
-
-use super::lines::{
-    EVENTS_MAX, EventHasher, FORMATS, HashesLine, Header, PatternLine, Trailer, parse_hex_id,
-};
+use super::parse::{Dump, read_all};
 use super::spool::Spool;
-use super::values::Values;
-use super::{Digests, Loaded, count_changed, plain};
-use crate::model::codec::{encode, entries_digest, key};
-use crate::model::merkle::Tree;
-use crate::model::{
-    Actor, Digest, Dot, EpisodeId, Hash4, Key, Pattern, PatternId, ReplicaId, SpaceName, Versions,
-};
+use super::{Digests, Loaded, count_changed};
+use crate::model::codec::{encode, key};
+use crate::model::{EpisodeId, Key, Pattern, PatternId, SpaceName, Text};
 use crate::process::{Access, Call, Local};
 use crate::replica::{Memory, Position, Replica, Stored};
 use crate::storage::TemporaryFiles;
@@ -115,8 +105,9 @@ impl Store {
     /// Restores the patterns, episodes and other values that were removed after the dumps were
     /// written, and the belief threshold of each space that has none.
     ///
-    /// Existing data is never replaced, and opinions keep their author and time. Restored data
-    /// replicates to other nodes as new writes. `space` works as in [`Store::load`].
+    /// Existing data is never replaced, and opinions keep their author and time. An engine can
+    /// update its restored opinion. Restored data replicates to other nodes as new writes.
+    /// `space` works as in [`Store::load`].
     pub fn restore(&self, input: &mut dyn BufRead, space: Option<&str>) -> Result<Vec<Loaded>> {
         self.read_dumps(input, space)?.restore()
     }
@@ -130,15 +121,8 @@ impl Store {
     /// Performs the first step of [`Store::load`] and [`Store::restore`], which stores nothing.
     #[doc(hidden)]
     pub fn read_dumps(&self, input: &mut dyn BufRead, space: Option<&str>) -> Result<Dumps<'_>> {
-        let mut values = Values::new(input);
         let mut spool = self.spool();
-        let mut dumps = Vec::new();
-        while let Some(header) = values.next_value()? {
-            dumps.push(Dump::new(&header, &mut values, space)?.read(&mut values, &mut spool)?);
-        }
-        if dumps.is_empty() {
-            return Err(values.error("the file is empty"));
-        }
+        let dumps = read_all(input, space, &mut spool)?;
 
         let (selected, skipped): (Vec<_>, _) = if let Some(name) = space {
             // Node-local spaces, such as the state of a feed, are not loaded under another name.
@@ -220,6 +204,15 @@ impl Store {
             }
         }
         Ok(loaded)
+    }
+}
+
+impl Space {
+    /// Replaces the texts of a pattern, if it has any. Readers see the first of `texts`, and the
+    /// others as a conflict.
+    #[doc(hidden)]
+    pub fn set_texts(&self, id: PatternId, texts: Vec<Text>) -> Result<()> {
+        self.call(|space| Call::set_texts(space, id, texts))
     }
 }
 
@@ -386,213 +379,5 @@ fn pull_all(
             return Ok(after);
         }
         readable = after.len();
-    }
-}
-
-/// A dump that has been read and checked.
-struct Dump {
-    /// The result to report. Its counts of changes are filled in by the load.
-    loaded: Loaded,
-    /// The space that was dumped.
-    from: String,
-    /// The spool position and digest of each pattern.
-    patterns: BTreeMap<Key, (Position, Digest)>,
-    versions: Versions,
-    hashes: BTreeMap<Dot, Hash4>,
-    forks: BTreeSet<Actor>,
-}
-
-/// A line after the header.
-enum Line {
-    Pattern(PatternLine),
-    Hashes(HashesLine),
-    Trailer(Trailer),
-    /// A kind of line introduced by a later version.
-    Unknown,
-}
-
-impl Line {
-    fn read(values: &mut Values<'_>) -> Result<Self> {
-        let truncated = "the dump is incomplete: its last line is missing";
-        let text = &values
-            .next_value()?
-            .ok_or_else(|| values.error(truncated))?;
-        let error = match values.parse(text) {
-            Ok(line) => return Ok(Self::Pattern(line)),
-            Err(error) => error,
-        };
-        let Ok(fields) = serde_json::from_slice::<Map<String, Value>>(text) else {
-            return Err(error);
-        };
-        if fields.contains_key("pattern") {
-            Err(error)
-        } else if fields.contains_key("actor") {
-            values.parse(text).map(Self::Hashes)
-        } else if fields.contains_key("versions") {
-            values.parse(text).map(Self::Trailer)
-        } else {
-            values
-                .unknown_fields
-                .extend(fields.into_iter().map(|(field, _)| field));
-            Ok(Self::Unknown)
-        }
-    }
-}
-
-impl Dump {
-    /// Creates an empty dump from its header line. `space` overrides the destination space.
-    fn new(header: &[u8], values: &mut Values<'_>, space: Option<&str>) -> Result<Self> {
-        let Ok(Header { dump, space: from }) = values.parse(header) else {
-            return Err(values.error(if plain::is_observation(header) {
-                "expected a dump header, found an observation (see --as-observations)"
-            } else {
-                "expected a dump header (other JSON needs --as-observations, and CSV is not read)"
-            }));
-        };
-        if !FORMATS.contains(&dump) {
-            let [first, last] = FORMATS;
-            let what = format!("dump format {dump} is not supported (only {first} and {last})");
-            return Err(Error::new(ErrorKind::Format, what));
-        }
-        let loaded = Loaded::new(SpaceName::new(space.unwrap_or(&from))?, 0);
-        let mut dump = Self {
-            loaded,
-            from,
-            patterns: BTreeMap::new(),
-            versions: Versions::default(),
-            hashes: BTreeMap::new(),
-            forks: BTreeSet::new(),
-        };
-        if space.is_none() && dump.is_private() {
-            dump.loaded.space = SpaceName::settings();
-        }
-        Ok(dump)
-    }
-
-    /// Returns whether these are private settings, which only [`Store::from_dump`] stores.
-    fn is_private(&self) -> bool {
-        self.from == SpaceName::private_settings().as_str()
-    }
-
-    /// Reads the lines after the header and validates them against the last line.
-    fn read(mut self, values: &mut Values<'_>, spool: &mut Spool) -> Result<Self> {
-        let mut tree = Tree::default();
-        let mut event_hasher = EventHasher::default();
-        let trailer = loop {
-            match Line::read(values)? {
-                Line::Pattern(line) => {
-                    event_hasher.add_pattern(&line);
-                    self.add(line, &mut tree, spool)
-                        .map_err(|what| values.error(what))?;
-                }
-                Line::Hashes(line) => {
-                    event_hasher.add_hashes(&line);
-                    let read = line.read().ok_or_else(|| values.error("invalid hashes"))?;
-                    self.forks.extend(
-                        parse_hex_id(&line.actor)
-                            .filter(|_| read.is_empty())
-                            .map(Actor),
-                    );
-                    self.hashes.extend(read);
-                }
-                Line::Trailer(trailer) => break trailer,
-                Line::Unknown => {}
-            }
-        };
-
-        let count = self.patterns.len();
-        if trailer.patterns != count as u64 {
-            return Err(values.error(format!(
-                "the dump has {count} patterns, but its last line declares {}",
-                trailer.patterns
-            )));
-        }
-        let damaged = |what: &str| values.error(format!("the dump was edited or damaged: {what}"));
-        // Reject edited events. Sync relies on replicas with equal version vectors having equal
-        // patterns.
-        let root = tree.root().to_string();
-        if root != trailer.root {
-            return Err(damaged(&format!(
-                "the hash of its patterns is {root}, not {}",
-                trailer.root
-            )));
-        }
-        if trailer
-            .hash
-            .as_ref()
-            .is_some_and(|hash| *hash != event_hasher.finish(&trailer.versions))
-        {
-            return Err(damaged("its events do not match their hash"));
-        }
-
-        self.set_versions(&trailer, values, spool)?;
-        self.loaded.patterns = count;
-        self.loaded.unknown_fields = mem::take(&mut values.unknown_fields);
-        Ok(self)
-    }
-
-    /// Adds a pattern, replacing any earlier line for it. `tree` is the Merkle tree of the source
-    /// space.
-    fn add(&mut self, line: PatternLine, tree: &mut Tree, spool: &mut Spool) -> Result<(), String> {
-        let id = line.pattern.clone();
-        let read = line.into_state(&mut self.hashes);
-        let (state, is_edited) = read.map_err(|error| format!("pattern \"{id}\": {error}"))?;
-        let digest = (!state.entries.is_empty()).then(|| entries_digest(&state.entries));
-        tree.set(key(&self.from, &id), digest);
-        let key = key(self.loaded.space.as_str(), &id);
-        match digest {
-            Some(digest) => self
-                .patterns
-                .insert(key, (spool.add_state(state, digest), digest)),
-            None => self.patterns.remove(&key),
-        };
-        self.loaded.edited.extend(is_edited.then_some(id));
-        Ok(())
-    }
-
-    /// Reads the version vector from the last line, and checks that it covers every pattern's
-    /// events.
-    fn set_versions(
-        &mut self,
-        trailer: &Trailer,
-        values: &Values<'_>,
-        spool: &Spool,
-    ) -> Result<()> {
-        for (actor, events) in &trailer.versions {
-            let actor = parse_hex_id(actor)
-                .map(Actor)
-                .filter(|_| *events <= EVENTS_MAX);
-            let actor = actor.ok_or_else(|| values.error("invalid version vector"))?;
-            self.versions.apply(crdts::Dot::new(actor, *events));
-        }
-
-        let is_included = |dot: &Dot| (1..=self.versions.get(&dot.actor)).contains(&dot.counter);
-        // An event outside the vector is only valid in a line that a later line has replaced.
-        if !self.hashes.keys().all(is_included) {
-            for (at, _) in self.patterns.values() {
-                let stored: Stored = spool.get(*at)?;
-                if let Some((dot, _)) = stored.entries.iter().find(|(dot, _)| !is_included(dot)) {
-                    let event = format!("{}:{}", dot.actor, dot.counter);
-                    return Err(
-                        values.error(format!("the version vector does not include event {event}"))
-                    );
-                }
-            }
-        }
-        self.hashes
-            .retain(|dot, _| trailer.hash.is_some() && is_included(dot));
-        Ok(())
-    }
-
-    /// Opens the dump as a replica. Also returns the keys of its patterns.
-    fn open(self, spool: &Arc<Spool>) -> Result<(Loaded, Vec<Key>, Replica<Memory>)> {
-        let keys = self.patterns.keys().copied().collect();
-        let storage = Memory::of(spool.clone(), self.patterns);
-        // This replica never writes, so it needs neither an id nor randomness.
-        let name = self.loaded.space.as_str();
-        let mut replica = Replica::open(name, ReplicaId(0), storage, Box::new(|| 0))?;
-        replica.finish_bulk_load(self.versions, self.hashes)?;
-        replica.add_forks(self.forks)?;
-        Ok((self.loaded, keys, replica))
     }
 }

@@ -25,6 +25,8 @@ pub struct Values<'a> {
     start: Location,
     /// Set while inside a top-level array.
     is_in_array: bool,
+    /// Set once the input has ended where a value or the rest of one was expected.
+    pub has_ended: bool,
     /// The unknown fields of all values parsed so far.
     pub unknown_fields: BTreeSet<String>,
 }
@@ -100,8 +102,14 @@ impl<'a> Values<'a> {
             end: Location { line: 1, column: 0 },
             start: Location { line: 0, column: 0 },
             is_in_array: false,
+            has_ended: false,
             unknown_fields: BTreeSet::new(),
         }
+    }
+
+    /// The number of the line on which the last value ends.
+    pub fn line(&self) -> usize {
+        self.end.line
     }
 
     /// Creates an error that points to the line of the last value.
@@ -122,6 +130,7 @@ impl<'a> Values<'a> {
                 buffer => buffer?,
             };
             if buffer.is_empty() {
+                self.has_ended = text.is_empty() || scanner.depth > 0;
                 if !text.is_empty() {
                     return Ok(Some(text));
                 }

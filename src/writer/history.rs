@@ -13,7 +13,7 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use self::authors::{Authors, signature};
+use self::authors::Authors;
 use super::error::Result;
 use super::handle::Writer;
 use super::system::time;
@@ -460,7 +460,7 @@ impl PastChange {
     /// Describes the values that `entry` writes.
     fn new(entry: &Entry) -> Self {
         let description = entry.description.as_deref();
-        let (at, by) = signature(entry).unzip();
+        let (at, by) = entry.signature().unzip();
         Self {
             replica: by.map(|replica| replica.to_string()),
             at: at.map(time),

@@ -4,13 +4,13 @@
 //! retried if compaction moves that data concurrently, or after the writer thread has rebuilt a
 //! damaged or failed index. No read fails because a write has failed.
 
+pub(super) mod dumps;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::mpsc::sync_channel;
 use std::thread::sleep;
 use std::time::Duration;
-
-use serde::{Deserialize, Serialize};
 
 use super::error::{Error, ErrorKind, Result, closed};
 use super::handle::Writer;
@@ -18,8 +18,9 @@ use super::shared::View;
 use super::thread::job::{Job, OWN_COMMIT};
 use super::thread::{Completion, WriterThread};
 use crate::model::codec::key;
-use crate::model::{Digest, Dot, Hash4, Key, Pattern, PatternId, SpaceName, Versions};
-use crate::replica::{self, Excerpt, Position, State, Storage};
+use crate::model::{Digest, Dot, Hash4, Key, Pattern, PatternId, SpaceName};
+use crate::platform::environment::{self, Limit};
+use crate::replica::{self, Excerpt, State, Storage};
 use crate::storage::{Detail, Reader, SpaceReplica, lock};
 
 /// Approximate size of a page of patterns or states, in bytes.
@@ -32,18 +33,6 @@ const READ_TRIES: usize = 5;
 
 /// A page of values in key order, and the key at which the next page starts.
 pub type Page<T> = (Vec<T>, Option<Key>);
-
-/// The trailer of a dump: totals for the space, and the patterns that changed while the dump was
-/// written.
-#[derive(Serialize, Deserialize)]
-pub struct DumpEnd {
-    /// The version vector that the patterns reflect.
-    pub versions: Versions,
-    pub root: Digest,
-    pub patterns: u64,
-    /// The patterns that changed. Removed patterns have no state.
-    pub changed: Vec<(PatternId, Option<State>)>,
-}
 
 impl Writer {
     /// Like [`Writer::space`], but fails if the space does not exist.
@@ -261,13 +250,14 @@ impl Writer {
         read: impl Fn(&Reader, Excerpt) -> io::Result<T>,
     ) -> Result<Page<io::Result<T>>> {
         let view = self.existing(space)?;
+        let page_bytes = page_bytes();
         let read_all = || {
             let reader = self.reader();
             let mut rows = Vec::new();
             let mut size = 0;
             let mut next_key = None;
             reader.patterns(view.number, &from, detail, |key, excerpt| {
-                if size > PAGE_BYTES {
+                if size > page_bytes {
                     next_key = Some(key);
                     return Ok(false);
                 }
@@ -309,60 +299,10 @@ impl Writer {
             Ok(())
         })
     }
+}
 
-    /// Finishes any pending merge in the space, and returns the end position of the log. Fails if
-    /// patterns are lost, because loading a dump without them would remove them from other stores.
-    pub fn end(&self, space: &SpaceName) -> Result<Position> {
-        let (lost, end) = self.inspect(space, |replica| {
-            replica.merge_all()?;
-            Ok((replica.lost().len(), replica.storage().log_end()))
-        })?;
-
-        if lost > 0 {
-            let message = format!(
-                "{lost} patterns are lost and would be missing from the dump: sync with a peer that has \
-                 them, or accept the loss first"
-            );
-            return Err(Error::new(ErrorKind::Damaged, message));
-        }
-
-        Ok(end)
-    }
-
-    /// Returns a consistent snapshot of the changes after `since`. Fails if the log was compacted
-    /// past that position, or the space was dropped after it.
-    pub fn changes_since(&self, space: &SpaceName, since: Position) -> Result<DumpEnd> {
-        let snapshot = self.inspect(space, move |replica| {
-            replica.merge_all()?;
-            if since < replica.storage().log_start() || since < replica.storage().valid_from() {
-                return Ok(None);
-            }
-
-            let versions = replica.versions().clone();
-            let root = replica.root()?;
-            let patterns = (replica.len() - replica.lost().len()) as u64;
-            if let Some(id) = replica
-                .lost()
-                .values()
-                .find_map(|lost| lost.pattern.clone())
-            {
-                return Err(replica::Error::Lost(id));
-            }
-            let changed = replica.changed_since(since)?;
-            for state in changed.iter().filter_map(|(_, state)| state.as_ref()) {
-                state.check_all_contents()?;
-            }
-            Ok(Some(DumpEnd {
-                versions,
-                root,
-                patterns,
-                changed,
-            }))
-        })?;
-
-        let message = "the store changed too much during the dump: try again";
-        snapshot.ok_or_else(|| Error::new(ErrorKind::Busy, message))
-    }
+fn page_bytes() -> usize {
+    environment::lowered(Limit::Page).unwrap_or(PAGE_BYTES)
 }
 
 pub(super) fn estimated_size(excerpt: &Excerpt) -> usize {

@@ -14,10 +14,12 @@ use super::thread::job::{GROUP_COMMIT, JobKind, OWN_COMMIT};
 use super::thread::{NOTHING_WRITTEN, WriterThread};
 use crate::model::{
     Actor, Change, ContentDigests, Dot, EpisodeId, Event, Pattern, PatternId, Planned, ReplicaId,
-    SpaceName, Stamp,
+    SpaceName, Stamp, Text,
 };
 use crate::platform::environment;
-use crate::replica::{self, BatchOutcome, Client, Next, Response, State, VersionRow};
+use crate::replica::{
+    self, BatchOutcome, Client, Next, Response, RestoreActors, State, VersionRow,
+};
 use crate::storage::{SpaceReplica, lock};
 use crate::tombstone::{self, Retraction};
 
@@ -232,11 +234,12 @@ impl Writer {
         self.wait(OWN_COMMIT, move |writer| {
             // A text that is still stored is not written again, and a removal may yet take it.
             let mut with_new_text = BTreeSet::new();
+            let mut actors = RestoreActors::new();
             let count = writer.write_each(&space, states.iter(), |replica, state| {
                 if state.entries.has_text() && !replica.entries(&state.pattern)?.has_text() {
                     with_new_text.insert(&state.pattern);
                 }
-                replica.bring_back(state)
+                replica.bring_back(state, &mut actors)
             })?;
 
             let tombstone_space = tombstone::space_of(&space);
@@ -260,6 +263,20 @@ impl Writer {
             }
 
             Ok(count)
+        })
+    }
+
+    /// Replaces the texts of a pattern, if it has any, with `texts` that conflict.
+    pub fn set_texts(&self, space: SpaceName, id: PatternId, texts: Vec<Text>) -> Result<()> {
+        let at = milliseconds(environment::now());
+        self.wait(OWN_COMMIT, move |writer| {
+            let entries = writer.replica(&space)?.entries(&id)?;
+            let by = writer.author.id;
+            let plans = Planned::replace_texts(&id, &entries, &texts, Stamp { at, by });
+            let write = |replica: &mut SpaceReplica, plan| replica.write_plan(&id, plan, false);
+            writer
+                .write_each(&space, plans.into_iter(), write)
+                .map(drop)
         })
     }
 

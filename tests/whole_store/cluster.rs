@@ -1,9 +1,10 @@
 //! Performs the steps of a history, and tells the oracle what they have promised.
 
+mod backups;
 mod edits;
 mod syncs;
 
-use std::fs;
+use std::{fs, vec};
 
 use consilience::sim::Random;
 use consilience::sim::stores::resume_roots;
@@ -13,14 +14,12 @@ use tempfile::TempDir;
 
 use super::checks::{check_dump, check_files, check_reads, summary};
 use super::node::Node;
-use super::oracle::{Oracle, Promise, Promises, REMOVALS};
+use super::oracle::{Oracle, Promise, Promises, REMOVALS, Subject};
 use super::plan::{Action, NODES, Step, TENANTS};
 use crate::support::files::{delete_path, log_files};
 
 /// Reads and syncs cause further writes, so convergence can take a few rounds.
 const ROUNDS_MAX: usize = 8;
-/// Disabled: a dump still fails if a compaction passes the position at which it began.
-const CHECKS_DUMPS_DURING_COMPACTIONS: bool = false;
 
 pub struct Cluster {
     nodes: [Node; NODES],
@@ -34,12 +33,15 @@ pub struct Cluster {
     has_damage: bool,
     /// Whether a log file was ever lost.
     had_damage: bool,
+    /// The steps so far, including those of `finish`.
+    performed: Vec<Step>,
+    upcoming: vec::IntoIter<Step>,
     step: u64,
     root: TempDir,
 }
 
 impl Cluster {
-    pub fn new(seed: u64) -> Self {
+    pub fn new(seed: u64, steps: &[Step]) -> Self {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("folder")).unwrap();
         fs::write(root.path().join("key"), "ab".repeat(32)).unwrap();
@@ -58,12 +60,23 @@ impl Cluster {
             is_erased: Default::default(),
             has_damage: false,
             had_damage: false,
+            performed: Vec::new(),
+            upcoming: Vec::from(steps).into_iter(),
             step: 0,
             root,
         }
     }
 
-    pub fn perform(&mut self, step: Step) {
+    /// Returns `false` if no step is left.
+    pub fn perform_next(&mut self) -> bool {
+        self.upcoming
+            .next()
+            .map(|step| self.perform(step))
+            .is_some()
+    }
+
+    fn perform(&mut self, step: Step) {
+        self.performed.push(step);
         self.step += 1;
         for node in &self.nodes {
             node.machine().step = self.step;
@@ -102,9 +115,6 @@ impl Cluster {
             _ if error.reason() == Some(ErrorReason::SpaceDropped) => {
                 !self.nodes[node].dropped.is_empty()
             }
-            ErrorKind::Busy if error.to_string().contains("changed too much") => {
-                !CHECKS_DUMPS_DURING_COMPACTIONS
-            }
             ErrorKind::Busy => is_failing || self.nodes[node].was_full || self.has_damage,
             ErrorKind::Damaged => self.has_damage && action != Action::Check,
             ErrorKind::NotFound => action == Action::EraseTenant,
@@ -114,7 +124,7 @@ impl Cluster {
 
     fn try_perform(&mut self, (node, tenant, action): Step) -> Result<(), Error> {
         match action {
-            Action::Learn(topic) => self.learn(node, tenant, topic)?,
+            Action::Learn(topic) => self.learn(node, tenant, Subject::Topic(topic), 2)?,
             Action::Overhear(choice) => self.overhear(node, tenant, choice)?,
             Action::WriteNote(topic) => self.write_note(node, tenant, topic)?,
             Action::RemoveNote(topic) => self.remove_note(node, tenant, topic)?,
@@ -128,6 +138,7 @@ impl Cluster {
             Action::AddTenant(peer) => self.add_tenant(node, tenant, peer)?,
             Action::Compact => self.nodes[node].store().maintenance().compact()?,
             Action::Dump => self.dump(node)?,
+            Action::DumpSlowly(pace) => self.dump_slowly(node, pace),
             Action::Load(choice) => self.load(node, choice)?,
             Action::Restore(choice) => self.restore(node, choice)?,
             Action::Pull(peer) => self.pull(node, peer)?,
@@ -156,10 +167,10 @@ impl Cluster {
         Ok(())
     }
 
-    fn restart(&mut self, node: usize, meanwhile: impl FnOnce(&Node)) {
+    fn restart(&mut self, node: usize, while_stopped: impl FnOnce(&Node)) {
         let node = &mut self.nodes[node];
         node.stop();
-        meanwhile(node);
+        while_stopped(node);
         node.start();
     }
 
@@ -245,6 +256,16 @@ impl Cluster {
             self.report(node, tenant).unwrap();
         }
         self.converge();
+
+        // A removed belief returns once most of its evidence is new.
+        let removed = self.oracle.end_waivers_of_subjects();
+        for &(tenant, subject) in &removed {
+            let old = self.oracle.episodes_of(tenant, Some(subject)).len();
+            self.learn(old % NODES, tenant, subject, old + 1).unwrap();
+        }
+        if !removed.is_empty() {
+            self.converge();
+        }
     }
 
     /// Follows the runbook for lost patterns.

@@ -46,6 +46,7 @@ impl Environment for SharedMachine {
             Limit::SmallPattern => 400,
             Limit::Block => 40,
             Limit::Continuation => 4,
+            Limit::Page => 3,
         };
         Some(smallest * self.0.lock().unwrap().scale)
     }

@@ -90,6 +90,19 @@ impl Oracle {
         self.waived_subjects.insert((promise, tenant, subject));
     }
 
+    /// Limits the waivers of subjects to the episodes so far. Returns the tenants and subjects
+    /// whose evidence did not have to be kept.
+    pub fn end_waivers_of_subjects(&mut self) -> Vec<(usize, Subject)> {
+        let mut unkept = Vec::new();
+        for (promise, tenant, subject) in std::mem::take(&mut self.waived_subjects) {
+            self.waive(&[promise], &self.episodes_of(tenant, Some(subject)));
+            if promise == Promise::Kept {
+                unkept.push((tenant, subject));
+            }
+        }
+        unkept
+    }
+
     /// Those of `promises` that concern a tenant and still hold.
     pub fn binding(&self, promises: &Promises, tenant: usize) -> Promises {
         let holds = |&(promise, number): &(Promise, usize)| {

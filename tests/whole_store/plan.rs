@@ -31,6 +31,8 @@ pub enum Action {
     AddTenant(usize),
     Compact,
     Dump,
+    /// Another process dumps the store, and the following steps happen between its lines.
+    DumpSlowly(usize),
     Load(usize),
     Restore(usize),
     /// Pulls all tenants from a node, or catches up. Nodes are partitioned unless a step syncs
@@ -53,7 +55,7 @@ pub enum Action {
 }
 
 /// One action of each kind, with its weight.
-fn actions(random: &mut Random, node: usize) -> [(Action, usize); 28] {
+fn actions(random: &mut Random, node: usize) -> [(Action, usize); 29] {
     let topic = usize::from(random.percent(25));
     let peer = (node + 1 + random.below(NODES - 1)) % NODES;
     let any = random.below(60);
@@ -73,7 +75,8 @@ fn actions(random: &mut Random, node: usize) -> [(Action, usize); 28] {
         (Action::DropTenant, 3),
         (Action::AddTenant(peer), 6),
         (Action::Compact, 2),
-        (Action::Dump, 2),
+        (Action::Dump, 1),
+        (Action::DumpSlowly(any % 4), 2),
         (Action::Load(any), 2),
         (Action::Restore(any), 1),
         (Action::PullPartly(peer, any % 16), 3),
@@ -90,10 +93,10 @@ fn actions(random: &mut Random, node: usize) -> [(Action, usize); 28] {
 }
 
 /// Kinds of action whose rules interact, and which a random subset would rarely have together.
-const THEMES: [fn(Action) -> bool; 4] = {
+const THEMES: [fn(Action) -> bool; 5] = {
     use Action::{
-        AddTenant, Compact, DropTenant, EraseNote, Forget, Learn, LoseLogFileAndIndex, Overhear,
-        RemoveBelief, Retract, WriteNote,
+        AddTenant, Compact, DropTenant, DumpSlowly, EraseNote, Forget, Learn, LoseLogFileAndIndex,
+        Overhear, RemoveBelief, Restart, Restore, Retract, WriteNote,
     };
     [
         |action| matches!(action, Learn(_) | Overhear(_) | Retract(_)),
@@ -105,6 +108,12 @@ const THEMES: [fn(Action) -> bool; 4] = {
             )
         },
         |action| matches!(action, WriteNote(_) | Compact | LoseLogFileAndIndex(_)),
+        |action| {
+            matches!(
+                action,
+                Learn(_) | WriteNote(_) | EraseNote(_) | Restart | DumpSlowly(_) | Restore(_)
+            )
+        },
     ]
 };
 

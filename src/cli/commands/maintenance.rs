@@ -65,7 +65,7 @@ pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Resul
     let Some(path) = file.filter(|path| *path != Path::new("-")) else {
         return dump(&mut Stdout);
     };
-    let written = replace_with(path, Visibility::Default, |file, unfinished| {
+    let written = replace_with(path, Visibility::Private, |file, unfinished| {
         if unfinished.is_some() {
             explain_interruption(format!("{} was not modified", path.display()), unfinished);
         }

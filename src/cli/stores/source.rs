@@ -7,8 +7,11 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use consilience::{Error, ErrorKind, ErrorReason, Space, SpaceName, SpaceStatus, Store, Versions};
+use consilience::{
+    Error, ErrorKind, ErrorReason, OpenOptions, Space, SpaceName, SpaceStatus, Store, Versions,
+};
 use consilience_memory::Kind;
+use consilience_memory::sharing::yield_to_server;
 use consilience_memory::support::files::{create_files_for, display_name};
 use consilience_memory::support::store::{DEFAULT_SPACE, NODE_KEY_FILE, shared_spaces};
 use itertools::Itertools;
@@ -55,16 +58,23 @@ impl Source {
 /// Opens an existing store. If another process has it open, attaches to that process and carries on
 /// if it exits.
 pub fn open(cli: &Cli) -> Result<Store> {
-    Ok(Store::options().shared().create(false).open(cli.store()?)?)
+    share(Store::options().create(false), cli.store()?)
 }
 
 /// Like [`open`], but creates the store if it is missing.
 pub fn open_or_create(cli: &Cli) -> Result<Store> {
-    Ok(Store::options().shared().open(cli.store()?)?)
+    share(Store::options(), cli.store()?)
+}
+
+/// Opens a store in such a way that a server can start while the command is running.
+fn share(options: OpenOptions, directory: &Path) -> Result<Store> {
+    let store = options.shared().open(directory)?;
+    yield_to_server(&store, directory)?;
+    Ok(store)
 }
 
 /// Like [`open`], but does not take over when the other process exits. Meant for commands that run
-/// indefinitely, which would otherwise prevent `serve` from reopening the store.
+/// indefinitely, which would otherwise keep a program that uses `Store::open` from restarting.
 pub fn open_to_watch(cli: &Cli) -> Result<Store> {
     let folder = cli.store()?;
     let attempt = || {
@@ -96,7 +106,7 @@ pub fn is_dump(path: &Path) -> bool {
 pub fn read(path: &Path) -> Result<Store> {
     if !is_dump(path) {
         create_files_for(path, &[]);
-        return Ok(Store::options().shared().create(false).open(path)?);
+        return share(Store::options().create(false), path);
     }
     let store = Store::from_dump(&mut *input::open(path)?);
     store.context(display_name(path))

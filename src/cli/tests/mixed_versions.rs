@@ -631,3 +631,21 @@ fn an_index_that_was_built_without_the_first_log_file_hides_no_loss() {
     earlier.ok("ls");
     assert!(!current.run("repair").status.success());
 }
+
+#[test]
+#[ignore = "needs an earlier version"]
+fn each_version_backs_up_a_server_of_the_other_and_loads_its_backups() {
+    in_both_orders(|first, second| {
+        let _server = first.serve();
+        for space in ["a", "b"] {
+            first.ok(&format!("--space {space} observe tea ep-1"));
+        }
+        let file = first.store.with_extension("jsonl");
+        let file = file.display();
+        second
+            .on_store_of(first)
+            .ok(&format!("dump --all --output {file}"));
+        first.on_store_of(second).ok(&format!("load {file}"));
+        assert_eq!(second.ok("--space b dump"), first.ok("--space b dump"));
+    });
+}

@@ -1,6 +1,8 @@
 //! The store as a directory: backups, disk formats, clones, erasure from its files, and the
 //! processes that share it.
 
+#[cfg(unix)]
+mod backups;
 #[cfg(target_os = "linux")]
 mod claims;
 #[cfg(target_os = "linux")]

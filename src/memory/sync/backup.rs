@@ -10,29 +10,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, Write};
 
 use consilience::{
-    Dumps, Loaded, NodeNames, Observation, PatternId, Space, SpaceName, Store, Versions,
+    BackupWriter, Dumps, Loaded, NodeNames, Observation, PatternId, Space, SpaceName, Store,
+    Versions,
 };
 
 use super::sharing::SharedMemories;
 pub use super::sharing::authors::missing_authors;
-use super::sharing::authors::{dump_authors, dump_settings, is_author};
+use super::sharing::authors::{add_authors, add_settings, is_author};
 use super::sharing::registry::personal_directory_of;
 use crate::error::{ErrorKind, Result};
 use crate::facts::restore_pins;
 use crate::graph::pins::Pins;
 use crate::support::store::DEFAULT_SPACE;
 
-/// Writes all spaces of `store`, and its authors or pins. Returns warnings about settings that
-/// cannot be read, which must not prevent a backup.
+/// Writes all spaces of `store`, and its authors or pins. Returns warnings about dropped spaces
+/// and unreadable settings, which must not prevent a backup.
 pub fn write(store: &Store, output: &mut dyn Write) -> Result<Vec<String>> {
-    let writers = store.dump_with_authors(output)?;
+    let mut backup = BackupWriter::new(output);
+    let mut warnings = backup.add_store(store)?;
 
-    let mut warnings = Vec::new();
     // An earlier version may have loaded authors into a personal store.
     let authors = if is_personal(store) {
         Ok(())
     } else {
-        dump_authors(store, output)
+        add_authors(store, &mut backup)
     };
     match authors {
         Err(error) if error.kind() == ErrorKind::Store(consilience::ErrorKind::Damaged) => {
@@ -42,17 +43,18 @@ pub fn write(store: &Store, output: &mut dyn Write) -> Result<Vec<String>> {
         }
         result => result?,
     }
-    match private_settings(store, &writers) {
+    match private_settings(store, backup.authors()) {
         Ok(copies) if copies.is_empty() => {}
         Ok(copies) => {
-            if store.spaces()?.is_empty() {
+            if backup.is_empty() {
                 // A load into a named space can take the first dump, which must not be the pins.
-                Store::in_memory()?.space(DEFAULT_SPACE)?.dump(output)?;
+                backup.add_space(&Store::in_memory()?.space(DEFAULT_SPACE)?)?;
             }
-            dump_settings(&Store::private_settings()?, copies, output)?;
+            add_settings(&Store::private_settings()?, copies, &mut backup)?;
         }
         Err(error) => warnings.push(format!("the dump leaves out the pins and names: {error}")),
     }
+    backup.finish()?;
     Ok(warnings)
 }
 

@@ -25,7 +25,7 @@ mod supervisor;
 
 pub use self::authors::{dump_authors, restore_authors};
 #[doc(hidden)]
-pub use self::claims::store_claim;
+pub use self::claims::{store_claim, yield_to_server};
 pub use self::exposure::{describe_spaces, describe_upload, missed_keys_warning};
 pub use self::members::{Member, Membership};
 pub(crate) use self::memories::select as select_listed;

@@ -8,13 +8,13 @@
 use serde::de::DeserializeOwned;
 
 use crate::deletion::find_continuations;
-use crate::model::codec::encode;
+use crate::model::codec::{encode, key};
 use crate::process::calls::{Call, Reply, Request};
 use crate::process::network::NetworkCall;
 use crate::process::status::QuickStatus;
 use crate::search::{SearchHit, Selection, over_fetch};
 use crate::tombstone::space_of;
-use crate::writer::{Erasure, Error, Result};
+use crate::writer::{DumpChanges, DumpStart, Erasure, Error, Result};
 
 /// Something that older lock holders cannot do, and that callers must know before they write.
 /// Listed in the order of introduction, so each implies the earlier ones.
@@ -94,6 +94,24 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
         Call::HasDamagedLog(_) => Reply::HasDamagedLog(false),
         // Such a lock holder ends a repair with any merge that covers the loss.
         Call::EndRepair(..) => Reply::EndRepair(()),
+        Call::StartDump(space) => Reply::StartDump(DumpStart {
+            position: holder.call(&Call::end(space.clone()))?,
+            generation: None,
+        }),
+        Call::DumpChanges(space, start, _) => {
+            let end = holder.call(&Call::changes_since(space.clone(), start.position))?;
+            let mut changes = DumpChanges {
+                end: Some((end.versions, end.root)),
+                ..DumpChanges::default()
+            };
+            for (id, state) in end.changed {
+                match state {
+                    Some(state) => changes.states.push(state),
+                    None => changes.removed.push(key(space.as_str(), &id)),
+                }
+            }
+            Reply::DumpChanges(changes)
+        }
         Call::Candidates(..) => Reply::Candidates(None),
         Call::Continuations(space, ids) => {
             let mut found = Vec::new();

@@ -1,7 +1,7 @@
 //! Infers the replica behind each actor, for the changes that do not name their author.
 //!
-//! An actor belongs to one replica, but a restore writes entries that name their original authors.
-//! Such an entry is no newer than what its author has written under another actor, and is ignored.
+//! An actor belongs to one replica, but earlier versions restored the entries of several authors
+//! under one. Such an entry is no newer than what its author has written before, and is ignored.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub struct Authors {
 
 impl Authors {
     pub fn note(&mut self, actor: Actor, entry: &Entry) {
-        if let Some((at, replica)) = signature(entry)
+        if let Some((at, replica)) = entry.signature()
             && self.latest.get(&replica) < Some(&at)
         {
             self.latest.insert(replica, at);
@@ -35,13 +35,4 @@ impl Authors {
     pub fn of(&self, actor: Actor) -> Option<ReplicaId> {
         *self.by_actor.get(&actor)?
     }
-}
-
-/// Returns the time and the author of an entry, if it records them.
-pub fn signature(entry: &Entry) -> Option<(u64, ReplicaId)> {
-    if let Some(opinion) = entry.opinion {
-        return Some((opinion.at, opinion.replica));
-    }
-    let stamp = entry.description.as_ref()?.stamp?;
-    Some((stamp.at, stamp.by))
 }

@@ -50,12 +50,17 @@ impl Cluster {
         Ok(ids)
     }
 
-    pub(super) fn learn(&mut self, node: usize, tenant: usize, topic: usize) -> Result {
-        let subject = Subject::Topic(topic);
+    pub(super) fn learn(
+        &mut self,
+        node: usize,
+        tenant: usize,
+        subject: Subject,
+        count: usize,
+    ) -> Result {
         // New evidence can bring a removed belief back.
         let earlier = self.oracle.episodes_of(tenant, Some(subject));
         self.oracle.waive(&[Suppressed], &earlier);
-        for _ in 0..2 {
+        for _ in 0..count {
             let episode = self.new_episode(tenant, subject);
             self.nodes[node].found.insert(episode);
         }

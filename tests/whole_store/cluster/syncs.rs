@@ -1,20 +1,19 @@
-//! The steps that move data between nodes, backups and the folder, and the promises with it.
+//! The steps that move data between nodes and the folder, and the promises with it.
 
 use consilience::Error;
 use consilience::exchange::Exchanger;
 use consilience::replica::Outcome;
 use consilience::sim::stores::{pull, with_tombstones};
 
-use super::{Cluster, choose};
-use crate::whole_store::checks::dump;
-use crate::whole_store::oracle::{Promise, Promises, REMOVALS, id_of, words_of};
+use super::Cluster;
+use crate::whole_store::oracle::{Promise, Promises};
 use crate::whole_store::plan::TENANTS;
 
 type Result = std::result::Result<(), Error>;
 
 impl Cluster {
     /// Records that a node has merged a copy of all tenants, apart from those that it has dropped.
-    fn receive(&mut self, node: usize, promises: &Promises) {
+    pub(super) fn receive(&mut self, node: usize, promises: &Promises) {
         for tenant in 0..TENANTS.len() {
             if !self.nodes[node].dropped.contains(&tenant) {
                 self.promises[node].extend(self.oracle.replicated(promises, tenant));
@@ -74,51 +73,6 @@ impl Cluster {
         if outcome.problems.is_empty() && self.is_sound(node) {
             self.receive(node, &self.in_folder.clone());
             self.in_folder.extend(&self.promises[node]);
-        }
-        Ok(())
-    }
-
-    pub(super) fn dump(&mut self, node: usize) -> Result {
-        let backup = dump(self.nodes[node].store())?;
-        if !backup.is_empty() {
-            self.backups.push((backup, self.promises[node].clone()));
-        }
-        Ok(())
-    }
-
-    pub(super) fn load(&mut self, node: usize, choice: usize) -> Result {
-        if let Some((backup, promises)) = choose(&self.backups, choice) {
-            self.nodes[node]
-                .store()
-                .load(&mut backup.as_slice(), None)?;
-            if self.is_sound(node) {
-                self.receive(node, &promises);
-            }
-        }
-        Ok(())
-    }
-
-    /// A restore writes removed and erased data again, but no forgotten episode.
-    pub(super) fn restore(&mut self, node: usize, choice: usize) -> Result {
-        let Some((backup, mut promises)) = choose(&self.backups, choice) else {
-            return Ok(());
-        };
-        let text = String::from_utf8_lossy(&backup);
-        for (number, episode) in self.oracle.episodes.clone().into_iter().enumerate() {
-            if text.contains(&id_of(number)) || text.contains(&words_of(number)) {
-                self.oracle.waive(&REMOVALS, &[number]);
-            }
-            // No tombstone hides a manual write.
-            self.oracle
-                .waive_subject(Promise::Suppressed, episode.tenant, episode.subject);
-        }
-
-        self.nodes[node]
-            .store()
-            .restore(&mut backup.as_slice(), None)?;
-        promises.retain(|(promise, _)| *promise == Promise::Kept);
-        if self.is_sound(node) {
-            self.receive(node, &promises);
         }
         Ok(())
     }

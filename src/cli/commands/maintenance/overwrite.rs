@@ -3,7 +3,7 @@
 //! A restore only adds what is missing. Overwriting follows it, as ordinary writes to the patterns
 //! that the user has seen. Such a write cannot delete a value that the dump does not have.
 
-use consilience::{Dumps, Observation, Pattern, PatternId, Space};
+use consilience::{Dumps, ErrorReason, Observation, Pattern, PatternId, Space, Text};
 use itertools::Itertools;
 
 use crate::commands::diff::around_difference;
@@ -14,13 +14,15 @@ use crate::ui::terminal::{confirm, say};
 /// The patterns per write. Even with the longest texts, they fit into a call to another process.
 const BATCH_SIZE: usize = 64;
 
-/// The patterns whose descriptions differ from those in a dump.
+/// The patterns whose descriptions or confidences differ from those in a dump.
 #[derive(Default)]
 pub struct Differences {
     /// The number of patterns with a changed value that is not going to be overwritten.
     changed: usize,
     /// The number of patterns with a value that is not in the dump.
     extended: usize,
+    /// The patterns with a confidence that is not in the dump. Overwriting leaves those alone.
+    reassessed: Vec<PatternId>,
     space: Option<Space>,
     rewrites: Vec<Rewrite>,
 }
@@ -29,6 +31,8 @@ pub struct Differences {
 struct Rewrite {
     id: PatternId,
     observation: Observation,
+    /// The texts, if there are several. An observation has only one.
+    conflict: Vec<Text>,
     /// The values that the user has agreed to lose.
     replaced: Vec<(Field, Vec<String>)>,
 }
@@ -131,14 +135,23 @@ impl Differences {
         let missing = dumps.compare(&mut |space, dumped, stored| {
             let replaced = differences.compare(&dumped, &stored);
             let mut observation = Observation::new(&dumped.id);
+            let mut conflict = Vec::new();
             for (field, values) in &replaced {
-                let new = field.values(&dumped).swap_remove(0);
-                let old = values.iter().filter(|old| **old != new).join("\", \"");
+                let restored = field.values(&dumped);
+                let new = restored.join("\", \"");
+                let mut old = values
+                    .iter()
+                    .filter(|old| !restored.contains(old))
+                    .join("\", \"");
+                if old.is_empty() {
+                    old = values.join("\", \"");
+                }
                 let [old, new] = [around_difference(&old, &new), around_difference(&new, &old)];
                 let change = format!("{}: {} \"{old}\" -> \"{new}\"", dumped.id, field.name());
                 say!("{}", printable(&change));
-                if field.values(&dumped).len() > 1 {
-                    say!("  the dump also has conflicting texts, which are not restored");
+                if restored.len() > 1 {
+                    say!("  conflicting texts that are restored: {}", restored.len());
+                    conflict.extend(dumped.text.iter().chain(&dumped.other_texts).cloned());
                 }
                 observation = field.copy(&dumped, observation);
             }
@@ -147,6 +160,7 @@ impl Differences {
                 differences.rewrites.push(Rewrite {
                     id: dumped.id,
                     observation,
+                    conflict,
                     replaced,
                 });
             }
@@ -183,9 +197,7 @@ impl Differences {
             }
             let old = field.values(dumped);
             let current = field.values(stored);
-            let is_unchanged =
-                current.first() == old.first() && current.iter().all(|value| old.contains(value));
-            if current.is_empty() || is_unchanged {
+            if current.is_empty() || current == old {
                 continue;
             }
             if old.is_empty() {
@@ -195,6 +207,12 @@ impl Differences {
             }
         }
         self.extended += usize::from(is_extended);
+
+        // The restore adds the confidences of the nodes that have none.
+        let saved = confidences(dumped);
+        if confidences(stored).iter().any(|held| !saved.contains(held)) {
+            self.reassessed.push(dumped.id.clone());
+        }
         changed
     }
 
@@ -204,9 +222,11 @@ impl Differences {
             let mut overwritten = 0;
             for batch in self.rewrites.chunks(BATCH_SIZE) {
                 let mut observations = Vec::new();
+                let mut conflicts = Vec::new();
                 for Rewrite {
                     id,
                     observation,
+                    conflict,
                     replaced,
                 } in batch
                 {
@@ -219,12 +239,23 @@ impl Differences {
                         .all(|(field, seen)| field.values(&stored) == *seen)
                     {
                         observations.push(observation.clone());
+                        if !conflict.is_empty() {
+                            conflicts.push((id.clone(), conflict.clone()));
+                        }
                     } else {
                         self.changed += 1;
                     }
                 }
                 overwritten += observations.len();
                 space.observe_all(observations)?;
+                for (id, texts) in conflicts {
+                    match space.set_texts(id, texts) {
+                        Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => {
+                            self.changed += 1;
+                        }
+                        result => result?,
+                    }
+                }
             }
 
             say!("{file}: overwritten patterns: {overwritten}");
@@ -243,6 +274,23 @@ impl Differences {
         if extended > 0 {
             say!("{file}: patterns that keep a {fields} that is not in the dump: {extended}");
         }
+        if let Some(first) = self.reassessed.iter().min() {
+            say!(
+                "{file}: patterns whose confidence still differs from the dump: {}, including \
+                 \"{}\". To bring these confidences back, `remove` the patterns and restore again. \
+                 That also undoes their other changes since the dump, which `diff` lists",
+                self.reassessed.len(),
+                printable(first.as_str())
+            );
+        }
         Ok(())
     }
+}
+
+/// Returns the confidence of each node that has one.
+fn confidences(pattern: &Pattern) -> Vec<(String, f64)> {
+    let nodes = pattern.contributions().into_iter();
+    nodes
+        .filter_map(|node| node.replica.zip(node.confidence))
+        .collect()
 }

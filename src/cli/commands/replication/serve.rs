@@ -6,17 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use consilience::{
-    Claim, Config, Error, ErrorKind, ErrorReason, PeerState, PeerStatus, PlacementState, SpaceName,
-    Store,
+    Config, ErrorKind, ErrorReason, PeerState, PeerStatus, PlacementState, SpaceName, Store,
 };
 use consilience_memory::home::{RunOptions, ServerOptions};
 use consilience_memory::router::open_port;
-use consilience_memory::sharing::{PERSONAL, store_claim};
+use consilience_memory::sharing::PERSONAL;
 use consilience_memory::support::store::{default_if, default_if_offline, shared_spaces};
 use consilience_memory::support::system::host_name;
 use consilience_memory::web::Server;
@@ -28,7 +26,6 @@ use crate::failure::{Code, Failure, Result};
 use crate::node::scope::{Filter, Selection, saved_spaces};
 use crate::node::{home, mcp_http};
 use crate::options::{Cli, ClusterKey, Monitoring};
-use crate::stores::source::{OTHER_PROCESS_TIMEOUT, open, retry};
 use crate::ui::output::Stdout;
 use crate::ui::signals::on_termination;
 use crate::ui::terminal::{say, warn_about_options};
@@ -109,7 +106,7 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     on_termination(move || signal.send(()).unwrap_or_default())?;
 
     let folder = cli.store()?;
-    let (claim, store) = open_or_attach(&options, cli)?;
+    let store = open_or_attach(&options, cli)?;
 
     let name = options.name.or(options.replica).unwrap_or_else(host_name);
     let key = options.key.cluster_key;
@@ -165,44 +162,37 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     print_ready(&store, http.as_ref(), cli)?;
     let is_limited = matches!(filter, Filter::Only(_));
     let unsynced = is_limited.then(|| UnsyncedSpaces::new(options.selection.serve_arguments(cli)));
-    watch(&store, claim.as_deref(), &signals, unsynced, cli)
+    watch(&store, &signals, unsynced, cli)
 }
 
 /// Claims and opens the store. With `--http`, attaches to a process that ignores the claim, and
 /// keeps the claim only if this process is going to take over.
-fn open_or_attach(options: &Serve, cli: &Cli) -> Result<(Option<Arc<Claim>>, Store)> {
+fn open_or_attach(options: &Serve, cli: &Cli) -> Result<Store> {
     let folder = cli.store()?;
-    let mut exclusive = Store::options();
+    let mut exclusive = Store::options().claimed();
     if let Some(name) = &options.replica {
         exclusive = exclusive.replica(name);
     }
-    let claim = store_claim(folder);
-    let attached = match retry(OTHER_PROCESS_TIMEOUT, ErrorKind::Locked, || {
-        let result = exclusive.open(folder);
-        // Any other error can mean that the directory is not a store.
-        if matches!(
-            result.as_ref().map_err(Error::kind),
-            Ok(_) | Err(ErrorKind::Locked)
-        ) {
-            claim.try_take();
-        }
-        result
-    }) {
+    let attached = match exclusive.open(folder) {
         Err(failure) if options.monitoring.http.is_some() => Store::options()
             .attached()
             .open(folder)
             .map_err(|_| failure)?,
-        result => return Ok((Some(claim), result?)),
+        result => return Ok(result?),
     };
     options.warn_about_network_options(cli);
 
     // Taking over from a program that needs the store for itself would keep it from restarting.
     if attached.allows_takeover() == Ok(true) {
         say!("another process has the store open, so this one only serves HTTP until that exits");
-        return Ok((Some(claim), open(cli)?));
+        return Ok(Store::options()
+            .claimed()
+            .shared()
+            .create(false)
+            .open(folder)?);
     }
     say!("another process has the store open, so this one only serves HTTP");
-    Ok((None, attached))
+    Ok(attached)
 }
 
 /// Tells the user where earlier `placement` commands override the options of this node.
@@ -266,17 +256,12 @@ fn print_ready(store: &Store, http: Option<&Server>, cli: &Cli) -> Result<()> {
 /// Reports peer state changes and unsynced spaces until a signal arrives or the store fails.
 fn watch(
     store: &Store,
-    claim: Option<&Claim>,
     signals: &Receiver<()>,
     mut unsynced: Option<UnsyncedSpaces>,
     cli: &Cli,
 ) -> Result<()> {
     let mut last_states = BTreeMap::new();
     while signals.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
-        if let Some(claim) = claim {
-            claim.try_take();
-        }
-
         // Either call doubles as a liveness check: it fails if the network or writer thread has
         // exited. A timeout is tolerated, because a slow disk can delay the reply.
         let is_interactive = io::stderr().is_terminal();

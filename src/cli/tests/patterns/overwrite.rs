@@ -81,3 +81,48 @@ fn a_restore_counts_what_differs_and_overwrites_one_space_on_request() {
         "{again}"
     );
 }
+
+#[test]
+fn overwriting_restores_all_conflicting_texts_and_counts_the_confidences_that_it_leaves() {
+    let folder = tempfile::tempdir().unwrap();
+    let [store, other, file] = &["store", "other", "dump"].map(|name| folder.path().join(name));
+    let file = file.to_str().unwrap();
+    for (node, text) in [(store, "green"), (other, "black")] {
+        ok(
+            node,
+            &["observe", "tea", "--text", text, "--confidence", "0.8"],
+        );
+    }
+    ok(other, &["dump", "--output", file]);
+    ok(store, &["load", file]);
+    ok(store, &["dump", "--output", file]);
+    let tea = || {
+        Store::open(store)
+            .unwrap()
+            .space("default")
+            .unwrap()
+            .get("tea")
+            .unwrap()
+            .unwrap()
+    };
+    let saved = tea();
+
+    let overwrite = ["load", "--restore", "--overwrite", "--yes", file];
+    for text in ["undefined", "green", "black"] {
+        ok(store, &["observe", "tea", "--text", text]);
+        assert!(!fails(store, 0, &overwrite).contains("differs"));
+        assert_eq!(tea().text, saved.text);
+        assert_eq!(tea().other_texts, saved.other_texts);
+    }
+    assert_eq!(fails(store, 0, &overwrite), "");
+
+    ok(store, &["observe", "tea", "--confidence", "0"]);
+    let report = fails(store, 0, &overwrite);
+    assert!(
+        report.contains("confidence still differs from the dump: 1"),
+        "{report}"
+    );
+    ok(store, &["remove", "tea"]);
+    assert_eq!(fails(store, 0, &overwrite), "");
+    assert_eq!(tea().contributions(), saved.contributions());
+}

@@ -9,9 +9,7 @@ use super::handle::Home;
 use crate::error::Result;
 use crate::search::semantic::embed_in_background;
 use crate::support::sync::lock;
-use crate::sync::backup::shared_id;
-use crate::sync::sharing::claims::{Role, shared_claim, store_claim};
-use crate::sync::sharing::registry::personal_directory_of;
+use crate::sync::sharing::claims::{Role, yield_to_server};
 use crate::sync::sharing::{SupervisorOptions, missed_keys_warning};
 
 /// The options of [`Home::run`].
@@ -53,12 +51,7 @@ impl Home {
             self.connect_server(server)?;
             Role::Server
         } else {
-            let mut claims = vec![store_claim(self.directory())];
-            // With `--memory`, the store is a shared memory of another one.
-            let personal =
-                shared_id(store).and_then(|id| personal_directory_of(self.directory(), &id));
-            claims.extend(personal.map(shared_claim));
-            store.respect_claims(claims)?;
+            yield_to_server(store, self.directory())?;
             self.connect_when_opened(options.spaces);
             Role::Guest
         };

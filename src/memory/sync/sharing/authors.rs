@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use consilience::{Observation, Pattern, Space, Store};
+use consilience::{BackupWriter, Observation, Pattern, Space, Store};
 
 use super::members::{Membership, WRITER};
 use crate::error::Result;
@@ -15,20 +15,27 @@ use crate::error::Result;
 /// Writes the names of the authors that `store` knows, to follow the output of [`Store::dump`].
 /// Writes nothing if there are none. [`Store::load`] loads them together with the facts.
 pub fn dump_authors(store: &Store, output: &mut dyn Write) -> Result<()> {
+    let mut backup = BackupWriter::new(output);
+    add_authors(store, &mut backup)?;
+    Ok(backup.finish()?)
+}
+
+/// Like [`dump_authors`], as part of a backup.
+pub fn add_authors(store: &Store, backup: &mut BackupWriter<'_>) -> Result<()> {
     let membership = Membership::read(store, None)?;
     let settings = Store::in_memory()?.cluster().settings()?;
-    dump_settings(
+    add_settings(
         &settings,
         membership.owners().iter().map(record).collect(),
-        output,
+        backup,
     )
 }
 
 /// Adds `records` to the empty space `settings` and dumps it, unless there are none.
-pub fn dump_settings(
+pub fn add_settings(
     settings: &Space,
     records: Vec<Observation>,
-    output: &mut dyn Write,
+    backup: &mut BackupWriter<'_>,
 ) -> Result<()> {
     if records.is_empty() {
         return Ok(());
@@ -36,7 +43,7 @@ pub fn dump_settings(
 
     // Equal replicas must produce equal dumps.
     settings.replication().observe_reproducibly(records)?;
-    Ok(settings.dump(output)?)
+    Ok(backup.add_space(settings)?)
 }
 
 /// Returns whether a pattern of the settings space names an author.

@@ -3,11 +3,24 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use consilience::Claim;
+use consilience::{Claim, Store};
+
+use super::registry::personal_directory_of;
+use crate::error::Result;
+
+/// From now on, leaves the store in `directory` to a server that claims it. If it is a shared
+/// memory, that includes the server of its personal store.
+pub fn yield_to_server(store: &Store, directory: &Path) -> Result<()> {
+    let mut claims = Vec::new();
+    if let Ok(Some(key)) = store.cluster().shared_key() {
+        claims.extend(personal_directory_of(directory, &key.id()).map(shared_claim));
+    }
+    Ok(store.respect_claims(claims)?)
+}
 
 /// The claim on the store in `directory`.
 pub fn store_claim(directory: &Path) -> Arc<Claim> {
-    Arc::new(Claim::new(directory.join("CLAIM")))
+    Arc::new(Claim::of_store(directory))
 }
 
 /// The claim on all present and future shared memories of the personal store in `directory`.

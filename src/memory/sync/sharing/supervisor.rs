@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use consilience::{Claim, Config, Ticket};
 
-use super::claims::{Role, shared_claim, store_claim};
+use super::claims::{Role, shared_claim};
 use super::dialer::Dialer;
 use super::memories::SharedMemories;
 use super::shared_memory::SharedMemory;
@@ -261,7 +261,7 @@ impl Nodes {
     fn take_or_leave(&self, memory: &SharedMemory) -> Result<()> {
         let store = memory.store();
         if self.role.is_some() {
-            store.respect_claims(vec![self.claim.clone(), store_claim(memory.directory())])?;
+            store.respect_claims(vec![self.claim.clone()])?;
         }
         if store.is_attached() {
             // Any call takes over.

@@ -1,0 +1,145 @@
+//! Writes a backup: the dumps of several spaces, each of which says whether another follows.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+use std::sync::Arc;
+
+use super::dump::{write_body, write_line};
+use super::lines::Trailer;
+use crate::model::SpaceName;
+use crate::process::Call;
+use crate::store::{Space, Store};
+use crate::tombstone::space_of;
+use crate::writer::{DumpStart, ErrorKind, Result, unless_dropped};
+
+impl Store {
+    /// Writes a backup of the store: a [dump](Space::dump) of each space. Readers refuse a backup
+    /// that ends early.
+    ///
+    /// A space that is dropped before its turn is left out, with a warning in the log. Dropping the
+    /// space that is being written fails the backup.
+    pub fn dump(&self, output: &mut dyn Write) -> Result<()> {
+        self.dump_with_authors(output).map(drop)
+    }
+
+    /// Like [`Store::dump`], and returns the ids of the replicas that the dumped patterns name.
+    #[doc(hidden)]
+    pub fn dump_with_authors(&self, output: &mut dyn Write) -> Result<BTreeSet<String>> {
+        let mut backup = BackupWriter::new(output);
+        for warning in backup.add_store(self)? {
+            tracing::warn!("{warning}");
+        }
+        let authors = backup.authors.clone();
+        backup.finish()?;
+        Ok(authors)
+    }
+}
+
+/// Writes dumps as one backup, which no reader accepts before [`BackupWriter::finish`].
+pub struct BackupWriter<'a> {
+    output: &'a mut dyn Write,
+    /// The last line of the latest dump, until it is known whether another dump follows.
+    trailer: Option<Trailer>,
+    authors: BTreeSet<String>,
+}
+
+impl<'a> BackupWriter<'a> {
+    /// Starts an empty backup.
+    pub fn new(output: &'a mut dyn Write) -> Self {
+        Self {
+            output,
+            trailer: None,
+            authors: BTreeSet::new(),
+        }
+    }
+
+    /// Adds all spaces of a store. Returns a warning for each that was dropped before its turn.
+    pub fn add_store(&mut self, store: &Store) -> Result<Vec<String>> {
+        // The records of feeds come before their space, so that they claim no write that the
+        // backup is missing.
+        let mut groups = BTreeMap::<String, Vec<SpaceName>>::new();
+        let mut names = store.spaces()?;
+        names.sort_by_key(|name| name.feed_target().is_none());
+        for name in names {
+            let group = groups.entry(name.feed_target().unwrap_or(name.as_str()).into());
+            let tombstones = space_of(&name);
+            group.or_default().extend([name, tombstones]);
+        }
+
+        let mut warnings = Vec::new();
+        for (name, group) in groups {
+            let is_added = self.add_group(store, group);
+            if !is_added.map_err(|error| error.context(&format!("cannot dump \"{name}\"")))? {
+                warnings.push(format!(
+                    "the dump leaves out the space \"{name}\", which was dropped before its turn"
+                ));
+            }
+        }
+        Ok(warnings)
+    }
+
+    /// Adds spaces that can only be dropped together. Returns `false` if they have been.
+    fn add_group(&mut self, store: &Store, names: Vec<SpaceName>) -> Result<bool> {
+        let start_of = |name: &SpaceName| match store.call(&Call::start_dump(name.clone())) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            start => start.map(Some),
+        };
+        let starts: Result<Vec<_>> = names.iter().map(start_of).collect();
+        let Some(starts) = unless_dropped(starts)? else {
+            return Ok(false);
+        };
+
+        let exists = starts.iter().any(Option::is_some);
+        for (name, mut start) in names.into_iter().zip(starts) {
+            if start.is_none() && exists {
+                // A removal during the dump of a space can create its tombstones.
+                start = start_of(&name)?;
+            }
+            if let Some(start) = start {
+                let space = Space {
+                    store: store.clone(),
+                    name,
+                    queued_error: Arc::default(),
+                };
+                self.write(&space, start)?;
+            }
+        }
+        Ok(exists)
+    }
+
+    /// Adds one space, without its tombstones.
+    pub fn add_space(&mut self, space: &Space) -> Result<()> {
+        self.write(space, space.call(Call::start_dump)?)
+    }
+
+    fn write(&mut self, space: &Space, start: DumpStart) -> Result<()> {
+        if let Some(mut previous) = self.trailer.take() {
+            previous.more = true;
+            write_line(self.output, &previous)?;
+        }
+        let (trailer, authors) = write_body(space, start, self.output)?;
+        self.trailer = Some(trailer);
+        if !space.name.is_hidden() {
+            self.authors.extend(authors.iter().map(ToString::to_string));
+        }
+        Ok(())
+    }
+
+    /// Returns whether no space has been added.
+    pub fn is_empty(&self) -> bool {
+        self.trailer.is_none()
+    }
+
+    /// Returns the ids of the replicas that the patterns so far name.
+    pub fn authors(&self) -> &BTreeSet<String> {
+        &self.authors
+    }
+
+    /// Completes the backup, and flushes the output.
+    pub fn finish(self) -> Result<()> {
+        if let Some(trailer) = &self.trailer {
+            write_line(self.output, trailer)?;
+        }
+        Ok(self.output.flush()?)
+    }
+}

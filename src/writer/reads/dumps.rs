@@ -1,0 +1,152 @@
+//! The reads that make a dump consistent, although its pages are read while writes continue.
+//!
+//! The dump remembers the digest of each pattern that it has written, and finally asks which of
+//! them differ. The store keeps nothing for it, so a compaction or a restart does not affect it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use itertools::{EitherOrBoth, Itertools};
+use serde::{Deserialize, Serialize};
+
+use super::page_bytes;
+use crate::model::{Content, Digest, Key, PatternId, SpaceName, Versions};
+use crate::replica::{self, Position, State, Storage};
+use crate::storage::SpaceReplica;
+use crate::writer::error::{Error, ErrorKind, Result};
+use crate::writer::handle::Writer;
+
+/// The size of one [`DumpChanges`] in pages. It has to fit into a message to another process.
+const CHANGED_PAGES_MAX: usize = 128;
+
+/// Identifies the replica with which a dump has begun.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct DumpStart {
+    /// The end of the log.
+    pub position: Position,
+    /// See [`Writer::generation`]. A process of an earlier version does not report it.
+    pub generation: Option<u32>,
+}
+
+/// The differences between a space and the patterns in a dump, at one instant.
+#[derive(Default, Serialize, Deserialize)]
+pub struct DumpChanges {
+    /// The patterns that are new or have changed.
+    pub states: Vec<State>,
+    /// The patterns that no longer exist.
+    pub removed: Vec<Key>,
+    /// The version vector and the Merkle root, unless further patterns differ.
+    pub end: Option<(Versions, Digest)>,
+}
+
+/// The result of [`Writer::changes_since`].
+#[derive(Serialize, Deserialize)]
+pub struct DumpEnd {
+    /// The version vector that the patterns reflect.
+    pub versions: Versions,
+    pub root: Digest,
+    pub patterns: u64,
+    /// The patterns that changed. Removed patterns have no state.
+    pub changed: Vec<(PatternId, Option<State>)>,
+}
+
+impl Writer {
+    /// Finishes any pending merge in the space. Fails if patterns are lost.
+    pub fn start_dump(&self, space: &SpaceName) -> Result<DumpStart> {
+        self.inspect_whole(space, |replica| {
+            Ok(DumpStart {
+                position: replica.storage().log_end(),
+                generation: Some(replica.storage().generation()),
+            })
+        })
+    }
+
+    /// Compares a space with the `digests` of the patterns in a dump. Fails if patterns are lost,
+    /// or if the space was dropped after `start`.
+    pub fn dump_changes(
+        &self,
+        space: &SpaceName,
+        start: DumpStart,
+        digests: Arc<BTreeMap<Key, Digest>>,
+    ) -> Result<DumpChanges> {
+        self.inspect_whole(space, move |replica| {
+            let storage = replica.storage();
+            if !(storage.valid_from()..=storage.log_end()).contains(&start.position)
+                || matches!(start.generation, Some(then) if then != storage.generation())
+            {
+                return Err(replica::Error::Replaced);
+            }
+
+            let mut changes = DumpChanges::default();
+            let mut size = 0;
+            let stored = replica.digests()?.into_iter();
+            for pair in stored.merge_join_by(digests.iter(), |(a, _), (b, _)| a.cmp(b)) {
+                match pair {
+                    EitherOrBoth::Both((_, stored), (_, dumped)) if stored == *dumped => {}
+                    EitherOrBoth::Right((key, _)) => changes.removed.push(*key),
+                    _ if size > CHANGED_PAGES_MAX * page_bytes() => return Ok(changes),
+                    EitherOrBoth::Both((key, _), _) | EitherOrBoth::Left((key, _)) => {
+                        let missing = replica::Error::Unexpected("a pattern is not in the index");
+                        let state = replica.state(&key)?.ok_or(missing)?;
+                        state.check_all_contents()?;
+                        size += state.entries.memory_size();
+                        size += state.contents.iter().map(Content::size).sum::<usize>();
+                        changes.states.push(state);
+                    }
+                }
+            }
+            changes.end = Some((replica.versions().clone(), replica.root()?));
+            Ok(changes)
+        })
+    }
+
+    /// Like [`Writer::inspect`], after any pending merge. Fails if patterns are lost, because
+    /// loading a dump without them would remove them from other stores.
+    fn inspect_whole<T: Send + 'static>(
+        &self,
+        space: &SpaceName,
+        read: impl Fn(&SpaceReplica) -> Result<T, replica::Error> + Send + 'static,
+    ) -> Result<T> {
+        let result = self.inspect(space, move |replica| {
+            replica.merge_all()?;
+            match replica.lost().len() {
+                0 => read(replica).map(Ok),
+                lost => Ok(Err(lost)),
+            }
+        })?;
+        result.map_err(|lost| {
+            let message = format!(
+                "{lost} patterns are lost and would be missing from the dump: sync with a peer \
+                 that has them, or accept the loss first"
+            );
+            Error::new(ErrorKind::Damaged, message)
+        })
+    }
+
+    /// The form of [`Writer::dump_changes`] that processes of earlier versions call. Fails if the
+    /// log was compacted past `since`, or the space was dropped after it.
+    pub fn changes_since(&self, space: &SpaceName, since: Position) -> Result<DumpEnd> {
+        let snapshot = self.inspect_whole(space, move |replica| {
+            if since < replica.storage().log_start() || since < replica.storage().valid_from() {
+                return Ok(None);
+            }
+
+            let versions = replica.versions().clone();
+            let root = replica.root()?;
+            let patterns = replica.len() as u64;
+            let changed = replica.changed_since(since)?;
+            for state in changed.iter().filter_map(|(_, state)| state.as_ref()) {
+                state.check_all_contents()?;
+            }
+            Ok(Some(DumpEnd {
+                versions,
+                root,
+                patterns,
+                changed,
+            }))
+        })?;
+
+        let message = "the store changed too much during the dump: try again";
+        snapshot.ok_or_else(|| Error::new(ErrorKind::Busy, message))
+    }
+}

@@ -1,0 +1,155 @@
+//! The steps that write, load and restore backups.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+
+use consilience::{Error, Store};
+
+use super::{Cluster, choose};
+use crate::whole_store::checks::dump;
+use crate::whole_store::oracle::{Promise, Promises, REMOVALS, id_of, number_of, words_of};
+use crate::whole_store::plan::{Action, TENANTS};
+
+type Result = std::result::Result<(), Error>;
+
+/// An output that performs the next steps of the history while it takes a line.
+struct SlowUpload<'a> {
+    cluster: &'a mut Cluster,
+    steps_per_line: usize,
+    bytes: Vec<u8>,
+}
+
+impl Write for SlowUpload<'_> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        for _ in 0..self.steps_per_line {
+            self.cluster.perform_next();
+        }
+        self.bytes.write(line)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Cluster {
+    /// The backup must succeed, and hold what was acknowledged before it and not deleted since.
+    pub(super) fn dump_slowly(&mut self, node: usize, pace: usize) {
+        let store = Store::options()
+            .attached()
+            .open(&self.nodes[node].directory)
+            .unwrap();
+        let before = self.promises[node].clone();
+        let first_step = self.performed.len();
+        let mut upload = SlowUpload {
+            cluster: self,
+            steps_per_line: 1 + pace,
+            bytes: Vec::new(),
+        };
+        let result = store.dump(&mut upload);
+        let backup = upload.bytes;
+
+        let is_gone = |tenant: usize| {
+            self.performed[first_step..].iter().any(|step| match *step {
+                (at, of, Action::DropTenant) => (at, of) == (node, tenant),
+                (
+                    at,
+                    _,
+                    Action::LoseStore | Action::LoseLogFile(_) | Action::LoseLogFileAndIndex(_),
+                ) => at == node,
+                _ => false,
+            })
+        };
+        let mut remaining = (0..TENANTS.len()).filter(|tenant| !is_gone(*tenant));
+        if let Err(error) = result {
+            let is_of_remaining =
+                remaining.any(|tenant| error.to_string().contains(TENANTS[tenant]));
+            let is_explained = self.explains((node, 0, Action::Dump), &error);
+            assert!(
+                is_explained || !is_of_remaining,
+                "a slow dump fails: {error}"
+            );
+            assert!(
+                Store::from_dump(&mut backup.as_slice()).is_err(),
+                "a failed dump loads"
+            );
+            return;
+        }
+
+        let promises: Promises = remaining
+            .flat_map(|tenant| self.oracle.replicated(&before, tenant))
+            .collect();
+        let cited = episodes_in(&backup);
+        for (promise, episode) in &promises {
+            let is_missing = *promise == Promise::Kept && !cited.contains(episode);
+            assert!(!is_missing, "episode {episode} is not in a slow dump");
+        }
+        if !backup.is_empty() {
+            self.backups.push((backup, promises));
+        }
+    }
+
+    pub(super) fn dump(&mut self, node: usize) -> Result {
+        let backup = dump(self.nodes[node].store())?;
+        if !backup.is_empty() {
+            self.backups.push((backup, self.promises[node].clone()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn load(&mut self, node: usize, choice: usize) -> Result {
+        if let Some((backup, promises)) = choose(&self.backups, choice) {
+            self.nodes[node]
+                .store()
+                .load(&mut backup.as_slice(), None)?;
+            if self.is_sound(node) {
+                self.receive(node, &promises);
+            }
+        }
+        Ok(())
+    }
+
+    /// A restore writes removed and erased data again, but no forgotten episode.
+    pub(super) fn restore(&mut self, node: usize, choice: usize) -> Result {
+        let Some((backup, mut promises)) = choose(&self.backups, choice) else {
+            return Ok(());
+        };
+        let text = String::from_utf8_lossy(&backup);
+        for (number, episode) in self.oracle.episodes.clone().into_iter().enumerate() {
+            if text.contains(&id_of(number)) || text.contains(&words_of(number)) {
+                self.oracle.waive(&REMOVALS, &[number]);
+            }
+            // No tombstone hides a manual write.
+            self.oracle
+                .waive_subject(Promise::Suppressed, episode.tenant, episode.subject);
+        }
+
+        self.nodes[node]
+            .store()
+            .restore(&mut backup.as_slice(), None)?;
+        promises.retain(|(promise, _)| *promise == Promise::Kept);
+        if self.is_sound(node) {
+            self.receive(node, &promises);
+        }
+        Ok(())
+    }
+}
+
+fn episodes_in(mut backup: &[u8]) -> BTreeSet<usize> {
+    let mut episodes = BTreeSet::new();
+    if !backup.is_empty() {
+        let store = Store::from_dump(&mut backup).unwrap();
+        for tenant in TENANTS {
+            for pattern in &store.space(tenant).unwrap() {
+                episodes.extend(
+                    pattern
+                        .unwrap()
+                        .episodes
+                        .iter()
+                        .map(|id| number_of(id.as_str())),
+                );
+            }
+        }
+    }
+    episodes
+}

@@ -224,6 +224,7 @@ fn expiry_through_an_earlier_lock_holder_only_removes() {
     assert_eq!((kept.text, kept.embedding), (None, Some(vec![1.0])));
 }
 
+#[cfg(feature = "net")]
 #[test]
 fn the_capabilities_of_a_lock_holder_are_found_without_writing_and_cached() {
     let directory = tempfile::tempdir().unwrap();

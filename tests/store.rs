@@ -397,7 +397,7 @@ fn read_store_of(format: &str) {
     let dumps = ["a", "b"]
         .map(|name| dump(&store.space(name).unwrap()))
         .concat();
-    let expected = fs::read(fixture.with_file_name("dump.jsonl")).unwrap();
+    let expected = fs::read(fixture.with_file_name("original-dump.jsonl")).unwrap();
 
     // Newer dumps also contain the hashes of replaced events, which changes the final hash. Ignore
     // both.

@@ -46,6 +46,17 @@ impl Actor {
         Self(ENGINE | self.0 & (u64::MAX >> 24))
     }
 
+    /// Creates an actor under which a restore writes the entries of `author`. Its top 24 bits are
+    /// from the author's id.
+    pub(crate) fn restoring(author: ReplicaId, random: u64) -> Self {
+        Self::new(author.0 << 40 | random >> 24)
+    }
+
+    /// Whether this actor is from [`Actor::restoring`] with `author`.
+    pub(crate) fn restores(self, author: ReplicaId) -> bool {
+        Self::restoring(author, self.0 << 24) == self
+    }
+
     pub fn is_engine(self) -> bool {
         self.engine_actor() == self
     }

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use super::backend::{Backend, Migrate};
 use super::calls::{Call, Reply, Request, dispatch};
 use super::claim::Claim;
-use super::local::Local;
+use super::local::{Local, Opener};
 use super::lock_holder;
 use super::remote::Remote;
 use super::remote::older::{self, Caller, Capability};
@@ -67,8 +67,7 @@ enum Role {
 impl Access {
     /// Opens the store in this process. Fails if another process holds the lock.
     pub fn open(directory: &Path, must_exist: bool, migrate: Migrate) -> Result<Self> {
-        let allows_takeover = false;
-        let opened = Backend::open(directory, must_exist, migrate, allows_takeover);
+        let opened = Backend::open(directory, must_exist, migrate, Opener::Exclusive);
         if opened
             .as_ref()
             .is_err_and(|error| error.kind() == ErrorKind::Locked)
@@ -184,9 +183,7 @@ impl Access {
                 claim.try_take();
                 false
             }
-            (Role::Shared(_), Backend::Local { local, .. }) => {
-                local.network().is_none() && !local.is_prepared()
-            }
+            (Role::Shared(_), Backend::Local { local, .. }) => !local.is_connected(),
             (Role::Guest(_), Backend::Local { .. }) => true,
             _ => false,
         };

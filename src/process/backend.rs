@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::claim::Claim;
 use super::control::{ControlServer, Service, in_transition};
-use super::local::Local;
+use super::local::{Local, Opener};
 use super::lock_holder;
 use super::remote::Remote;
 use crate::directory::StoreDir;
@@ -42,7 +42,7 @@ impl Backend {
         directory: &Path,
         must_exist: bool,
         migrate: Migrate,
-        allows_takeover: bool,
+        opener: Opener,
     ) -> Result<Self> {
         migrate(directory)?;
         let start = || ControlServer::start(directory);
@@ -50,7 +50,7 @@ impl Backend {
         let store_dir = StoreDir::open_with(directory, must_exist, || control = Some(start()))?;
         let control = control.unwrap_or_else(start);
         let mut local = Local::open(store_dir)?;
-        local.allows_takeover = allows_takeover;
+        local.opener = opener;
         let local = Arc::new(local);
 
         if let Err(error) = &control {
@@ -78,10 +78,7 @@ impl Backend {
                 );
                 Err(Error::locked(ErrorReason::StoreInUse, message))
             }
-            None => {
-                let allows_takeover = true;
-                Self::open(directory, must_exist, migrate, allows_takeover)
-            }
+            None => Self::open(directory, must_exist, migrate, Opener::Shared),
         })
     }
 
@@ -93,8 +90,7 @@ impl Backend {
         claim: &Claim,
     ) -> Result<Self> {
         retry_while_locked(directory, |_| {
-            let allows_takeover = false;
-            Self::open(directory, must_exist, migrate, allows_takeover).inspect_err(|error| {
+            Self::open(directory, must_exist, migrate, Opener::Server).inspect_err(|error| {
                 // Any other error can mean that the directory is not a store.
                 if error.kind() == ErrorKind::Locked {
                     claim.try_take();

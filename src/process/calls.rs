@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
-use super::local::Local;
+use super::local::{Local, Opener};
 use super::network::{NetworkCall, NetworkRequest};
 use super::request::Effect::{self, Control, Read, Upkeep, Write};
 use super::request::{LONG, SHORT, call_enum, decode};
@@ -274,7 +274,8 @@ calls! {
         -> (Vec<String>, Option<Position>), Read, LONG, encode, Raw
         => writer.inspect(&space, move |replica| replica.logged_texts(from))?;
     /// Returns whether the lock holder has opened the store in shared mode.
-    allows_takeover = AllowsTakeover -> bool, Read, SHORT, encode, Nothing => local.allows_takeover;
+    allows_takeover = AllowsTakeover -> bool, Read, SHORT, encode, Nothing
+        => local.opener == Opener::Shared;
     /// Like `Write`, for removals that no evidence undoes.
     remove_forever = RemoveForever(space: SpaceName, removals: Writes)
         -> usize, Write, LONG, encode, Nothing

@@ -21,7 +21,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::calls::{Call, Reply, dispatch};
-use super::local::Local;
+use super::local::{Local, Opener};
 use super::request::{SHORT, decode};
 use super::response::Response;
 use crate::model::codec::encode;
@@ -36,6 +36,8 @@ const MESSAGE_MAX: u32 = 256 * 1024 * 1024;
 const CONNECTIONS_MAX: usize = 64;
 /// On close, how long to wait for active clients to finish.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a call waits for a server to start its network. It is less than the call's timeout.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// A client that has been idle for this long is considered finished.
 const IDLE_THRESHOLD: Duration = Duration::from_millis(50);
 /// The longest that a single call may wait for changes, in milliseconds.
@@ -43,7 +45,8 @@ const WAIT_MAX_MS: u64 = 1000;
 const UNKNOWN_CALL: &str = "the process that has the store open runs an older version of consilience, which does not \
                             support this: restart that process (its PID is in the store's LOCK file)";
 
-/// The response to a handshake while the store is being opened or closed.
+/// The response to a handshake while the store is being opened or closed. Other versions compare
+/// its kind and its message, so neither may change.
 pub fn in_transition() -> Error {
     let message = "another process is opening or closing the store";
     Error::new(ErrorKind::NotFound, message)
@@ -192,6 +195,9 @@ fn serve(mut stream: Stream, number: u64, store: &Weak<Local>, connections: &Con
             Err(error) if !is_store_error(&error) => break,
             call => call.map_err(|_| Error::locked(ErrorReason::ProcessTooOld, UNKNOWN_CALL)),
         };
+        if matches!(call, Ok(Call::Network(_))) {
+            wait_for_network(store);
+        }
         let Some(local) = store.upgrade() else {
             if matches!(call, Ok(Call::Version(_))) {
                 drop(respond(&mut stream, Err(in_transition())));
@@ -219,6 +225,16 @@ fn serve(mut stream: Stream, number: u64, store: &Weak<Local>, connections: &Con
         connections.change(number, |connection| connection.idle = Some(Instant::now()));
     }
     lock(&connections.0).remove(&number);
+}
+
+/// Waits for a server to connect its store. A command that has just stepped aside for it may be in
+/// the middle of a join or a sync.
+fn wait_for_network(store: &Weak<Local>) {
+    let deadline = Instant::now() + CONNECT_TIMEOUT;
+    let is_starting = |local: Arc<Local>| local.opener == Opener::Server && !local.is_connected();
+    while store.upgrade().is_some_and(is_starting) && Instant::now() < deadline {
+        thread::sleep(Duration::from_millis(10));
+    }
 }
 
 /// Open connections by number.

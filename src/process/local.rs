@@ -39,6 +39,16 @@ pub trait PreparedNetwork: Send + Sync {
     fn check(&self, local: &Local) -> Result<()>;
 }
 
+/// How a process has opened its store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Opener {
+    Exclusive,
+    /// Another process may take over.
+    Shared,
+    /// With a claim. The process connects the store next.
+    Server,
+}
+
 /// A store that is open in this process.
 pub struct Local {
     /// Dropped first, because it uses the writer.
@@ -49,8 +59,7 @@ pub struct Local {
     key_update: Mutex<()>,
     /// The id of the replica name with which the store was opened.
     named_replica: OnceLock<ReplicaId>,
-    /// Whether the store was opened in shared mode.
-    pub allows_takeover: bool,
+    pub opener: Opener,
     pub eraser: Eraser,
     pub retractor: Arc<Retractor>,
     pub recent_tombstones: Mutex<Option<RecentTombstones>>,
@@ -126,7 +135,7 @@ impl Local {
             prepared_network: Mutex::default(),
             key_update: Mutex::default(),
             named_replica: OnceLock::new(),
-            allows_takeover: false,
+            opener: Opener::Exclusive,
             eraser: Eraser::start(
                 writer.clone(),
                 search.clone(),
@@ -403,6 +412,11 @@ impl Local {
     #[cfg(feature = "net")]
     pub fn connect_later(&self, prepared: Arc<dyn PreparedNetwork>) {
         *lock(&self.prepared_network) = Some(prepared);
+    }
+
+    /// Whether the network is running, or has settings with which it can start later.
+    pub fn is_connected(&self) -> bool {
+        self.network().is_some() || self.is_prepared()
     }
 
     /// Whether the network has settings with which it can start later.

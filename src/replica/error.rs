@@ -28,7 +28,7 @@ pub enum Error {
     Unexpected(&'static str),
     /// A [`Client`](super::Client) or [`Server`](super::Server) was used with a replica that has
     /// since been dropped.
-    #[error("the space was dropped and added again during the sync: try again")]
+    #[error("the space was dropped and added again while it was being read: try again")]
     Replaced,
 }
 

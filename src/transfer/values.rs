@@ -127,7 +127,10 @@ impl<'a> Values<'a> {
         loop {
             let buffer = match self.input.fill_buf() {
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
-                buffer => buffer?,
+                // A compressed file can end early too.
+                buffer => buffer.inspect_err(|error| {
+                    self.has_ended = error.kind() == std::io::ErrorKind::UnexpectedEof;
+                })?,
             };
             if buffer.is_empty() {
                 self.has_ended = text.is_empty() || scanner.depth > 0;

@@ -234,7 +234,7 @@ impl Writer {
         self.wait(OWN_COMMIT, move |writer| {
             // A text that is still stored is not written again, and a removal may yet take it.
             let mut with_new_text = BTreeSet::new();
-            let mut actors = RestoreActors::new();
+            let mut actors = RestoreActors::of(&states);
             let count = writer.write_each(&space, states.iter(), |replica, state| {
                 if state.entries.has_text() && !replica.entries(&state.pattern)?.has_text() {
                     with_new_text.insert(&state.pattern);

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use consilience::platform::environment::{self, Environment};
-use consilience::{ConnectionSettings, Error, ErrorKind, Host, Store};
+use consilience::{Config, ConnectionSettings, Error, ErrorKind, Host, Store};
 
 use super::backups::back_up;
 use super::{dump, rain};
@@ -46,6 +46,23 @@ fn a_host_starts_during_a_backup_that_has_the_store_open() {
         // This also ends the claim.
         server.unwrap().store().close();
     }
+}
+
+#[test]
+fn a_command_waits_for_the_network_of_a_server_that_is_starting() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Store::options().claimed().open(&directory).unwrap();
+    let command = share(directory.path());
+    thread::scope(|scope| {
+        scope.spawn(|| command.cluster().peer_id().unwrap());
+        thread::sleep(Duration::from_millis(100));
+        let config = Config {
+            listen: vec!["/ip4/127.0.0.1/tcp/0".into()],
+            mdns: false,
+            ..Config::default()
+        };
+        server.cluster().connect(config).unwrap();
+    });
 }
 
 #[test]

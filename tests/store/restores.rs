@@ -29,6 +29,9 @@ fn a_restore_attributes_no_episode_to_another_node() {
             .confidence(0.5)
     };
     nodes[0].observe(observe(&nodes[0])).unwrap();
+    nodes[0]
+        .cite("tea", [replica(&nodes[0]) + " cited"])
+        .unwrap();
     assert_eq!(
         nodes[1]
             .feed("engine")
@@ -60,8 +63,8 @@ fn a_restore_attributes_no_episode_to_another_node() {
                 named += 1;
             }
         }
-        assert!(named >= 2);
-        assert_eq!(space.get("tea").unwrap().unwrap().episodes.len(), 4);
+        assert!(named >= 3);
+        assert_eq!(space.get("tea").unwrap().unwrap().episodes.len(), 5);
     }
 }
 

@@ -374,6 +374,7 @@ fn verify_shared_memory(memory: &Listed, cli: &Cli) -> Result<()> {
         }
         store => store?,
     };
+    sharing::yield_to_server(&store, directory)?;
 
     let damage = with_progress("verifying a shared memory", || store.maintenance().verify())?;
     let files = damaged_own_files(&store, directory)?;

@@ -2,8 +2,8 @@
 //! would honor the removals.
 //!
 //! Each entry becomes an event of its own, and keeps its author and its time. The history
-//! attributes an entry without an author to the replica behind its actor, so the entries of
-//! different authors never share an actor.
+//! attributes an entry without an author to the replica behind its actor, so each author gets a new
+//! actor.
 //!
 //! Restored episodes and descriptions are manual writes, which no tombstone hides. An engine's
 //! opinion remains the engine's, so that its next report can replace it.
@@ -17,8 +17,35 @@ use crate::replica::error::Result;
 use crate::replica::state::Replica;
 use crate::replica::storage::{State, Storage};
 
-/// The actor under which one batch of a restore writes for each other or unknown author.
-pub type RestoreActors = BTreeMap<Option<ReplicaId>, Option<Actor>>;
+/// The actors of one batch of a restore.
+#[derive(Default)]
+pub struct RestoreActors {
+    /// The replica behind each actor of the backup. `None` if its entries name several.
+    authors: BTreeMap<Actor, Option<ReplicaId>>,
+    /// The new actor for each author, and for the entries whose author is unknown.
+    new: BTreeMap<Option<ReplicaId>, Option<Actor>>,
+}
+
+impl RestoreActors {
+    /// Finds the authors in a batch.
+    pub fn of(states: &[State]) -> Self {
+        let mut actors = Self::default();
+        for (dot, entry) in states.iter().flat_map(|state| state.entries.iter()) {
+            if let Some((_, author)) = entry.signature() {
+                let known = actors.authors.entry(dot.actor).or_insert(Some(author));
+                known.take_if(|known| *known != author);
+            }
+        }
+        actors
+    }
+
+    fn author(&self, dot: &Dot, backup: &Entries) -> Option<ReplicaId> {
+        match backup.get(dot)?.signature() {
+            Some((_, author)) => Some(author),
+            None => *self.authors.get(&dot.actor)?,
+        }
+    }
+}
 
 impl<S: Storage + ?Sized> Replica<S> {
     /// Restores the parts of a backed-up pattern that this replica is missing.
@@ -31,17 +58,14 @@ impl<S: Storage + ?Sized> Replica<S> {
 
         let mut events = Vec::new();
         for (dot, part) in entries.entries_to_restore(&state.entries).iter() {
-            let signature = state.entries.get(dot).and_then(Entry::signature);
-            let author = signature.map(|(_, author)| author);
-            if author == Some(self.author.id) {
-                events.extend(self.restore_entry(state, dot, part)?);
-            } else {
-                let actor = actors.entry(author).or_default();
-                mem::swap(&mut self.actor, actor);
-                let written = self.restore_entry(state, dot, part);
-                mem::swap(&mut self.actor, actor);
-                events.extend(written?);
-            }
+            let author = actors.author(dot, &state.entries);
+            let new_actor = || Some(Actor::restoring(author?, (self.random)()));
+            let actor = actors.new.entry(author).or_insert_with(new_actor);
+
+            mem::swap(&mut self.actor, actor);
+            let written = self.restore_entry(state, dot, part);
+            mem::swap(&mut self.actor, actor);
+            events.extend(written?);
         }
         Ok(events)
     }

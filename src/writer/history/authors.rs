@@ -17,9 +17,12 @@ pub struct Authors {
 
 impl Authors {
     pub fn note(&mut self, actor: Actor, entry: &Entry) {
-        if let Some((at, replica)) = entry.signature()
-            && self.latest.get(&replica) < Some(&at)
-        {
+        let Some((at, replica)) = entry.signature() else {
+            return;
+        };
+        if actor.restores(replica) {
+            self.by_actor.insert(actor, Some(replica));
+        } else if self.latest.get(&replica) < Some(&at) {
             self.latest.insert(replica, at);
             let known = self.by_actor.entry(actor).or_insert(Some(replica));
             known.take_if(|known| *known != replica);

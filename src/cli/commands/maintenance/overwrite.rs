@@ -21,8 +21,8 @@ pub struct Differences {
     changed: usize,
     /// The number of patterns with a value that is not in the dump.
     extended: usize,
-    /// The patterns with a confidence that is not in the dump. Overwriting leaves those alone.
-    reassessed: Vec<PatternId>,
+    /// The space and id of each pattern whose confidences differ, which overwriting leaves alone.
+    reassessed: Vec<(String, PatternId)>,
     space: Option<Space>,
     rewrites: Vec<Rewrite>,
 }
@@ -118,8 +118,8 @@ impl Differences {
     /// Counts the differences, and plans no writes.
     pub fn count(dumps: &Dumps<'_>) -> Result<Self> {
         let mut differences = Self::default();
-        dumps.compare(&mut |_, dumped, stored| {
-            let is_changed = !differences.compare(&dumped, &stored).is_empty();
+        dumps.compare(&mut |space, dumped, stored| {
+            let is_changed = !differences.compare(space, &dumped, &stored).is_empty();
             differences.changed += usize::from(is_changed);
         })?;
         Ok(differences)
@@ -133,7 +133,7 @@ impl Differences {
 
         let mut differences = Self::default();
         let missing = dumps.compare(&mut |space, dumped, stored| {
-            let replaced = differences.compare(&dumped, &stored);
+            let replaced = differences.compare(space, &dumped, &stored);
             let mut observation = Observation::new(&dumped.id);
             let mut conflict = Vec::new();
             for (field, values) in &replaced {
@@ -187,7 +187,12 @@ impl Differences {
     }
 
     /// Returns the stored values of the fields that the dump can replace, and counts the others.
-    fn compare(&mut self, dumped: &Pattern, stored: &Pattern) -> Vec<(Field, Vec<String>)> {
+    fn compare(
+        &mut self,
+        space: &Space,
+        dumped: &Pattern,
+        stored: &Pattern,
+    ) -> Vec<(Field, Vec<String>)> {
         let mut changed = Vec::new();
         let mut is_extended = false;
         for field in Field::ALL {
@@ -210,8 +215,9 @@ impl Differences {
 
         // The restore adds the confidences of the nodes that have none.
         let saved = confidences(dumped);
-        if confidences(stored).iter().any(|held| !saved.contains(held)) {
-            self.reassessed.push(dumped.id.clone());
+        if !saved.is_empty() && confidences(stored).iter().any(|held| !saved.contains(held)) {
+            self.reassessed
+                .push((space.name().into(), dumped.id.clone()));
         }
         changed
     }
@@ -251,7 +257,8 @@ impl Differences {
                 for (id, texts) in conflicts {
                     match space.set_texts(id, texts) {
                         Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => {
-                            self.changed += 1;
+                            say!("warning: only the first text of a conflict is restored: {error}");
+                            break;
                         }
                         result => result?,
                     }
@@ -274,13 +281,14 @@ impl Differences {
         if extended > 0 {
             say!("{file}: patterns that keep a {fields} that is not in the dump: {extended}");
         }
-        if let Some(first) = self.reassessed.iter().min() {
+        if let Some((space, first)) = self.reassessed.iter().min() {
             say!(
                 "{file}: patterns whose confidence still differs from the dump: {}, including \
-                 \"{}\". To bring these confidences back, `remove` the patterns and restore again. \
-                 That also undoes their other changes since the dump, which `diff` lists",
+                 \"{}\" in the space \"{}\". `diff` lists them. To bring a confidence back, `remove` \
+                 its pattern and restore again, which also discards its later episodes and edits",
                 self.reassessed.len(),
-                printable(first.as_str())
+                printable(first.as_str()),
+                printable(space)
             );
         }
         Ok(())

@@ -116,7 +116,7 @@ fn overwriting_restores_all_conflicting_texts_and_counts_the_confidences_that_it
     }
     assert_eq!(fails(store, 0, &overwrite), "");
 
-    ok(store, &["observe", "tea", "--confidence", "0"]);
+    ok(store, &["observe", "tea", "ep-1", "--confidence", "0"]);
     let report = fails(store, 0, &overwrite);
     assert!(
         report.contains("confidence still differs from the dump: 1"),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
-use std::io::Read;
+use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -12,9 +12,11 @@ use std::thread;
 use std::time::Duration;
 
 use consilience::{ConnectionSettings, Host, Observation, Store};
+use flate2::Compression;
+use flate2::write::GzEncoder;
 
 use crate::seeds::size;
-use crate::{Served, consilience, ok, run, until};
+use crate::{Served, consilience, fails, ok, run, until};
 
 #[test]
 fn every_reader_refuses_a_cut_backup_and_the_manual_rescues_its_spaces() {
@@ -23,7 +25,15 @@ fn every_reader_refuses_a_cut_backup_and_the_manual_rescues_its_spaces() {
     ok(store, &["--space", "a", "observe", "tea", "ep-1"]);
     ok(
         store,
-        &["--space", "b", "observe", "tea", "--confidence", "1"],
+        &[
+            "--space",
+            "b",
+            "observe",
+            "tea",
+            "ep-2",
+            "--confidence",
+            "1",
+        ],
     );
     let backup = ok(store, &["dump", "--all"]);
     let lines: Vec<&str> = backup.split_inclusive('\n').collect();
@@ -45,11 +55,19 @@ fn every_reader_refuses_a_cut_backup_and_the_manual_rescues_its_spaces() {
         }
     }
 
-    fs::write(file, lines[..5].concat()).unwrap();
+    // This file ends within the compressed stream.
+    let mut compressed = GzEncoder::new(Vec::new(), Compression::fast());
+    compressed
+        .write_all(lines[..5].concat().as_bytes())
+        .unwrap();
+    compressed.flush().unwrap();
+    fs::write(file, compressed.get_ref()).unwrap();
+    assert!(fails(new, 3, &["load", cut]).contains("the first 3 lines"));
+
     let manual = include_str!("../../../../docs/operations/backup.md");
     let rescue = manual
         .lines()
-        .find(|line| line.starts_with("head "))
+        .find(|line| line.starts_with("gzip "))
         .unwrap();
     let mut shell = Command::new("sh");
     shell
@@ -64,6 +82,21 @@ fn every_reader_refuses_a_cut_backup_and_the_manual_rescues_its_spaces() {
         ],
     );
     assert_eq!(ok(new, &["dump"]), ok(store, &["--space", "a", "dump"]));
+}
+
+#[test]
+fn a_backup_of_the_first_version_loads_and_only_gains_the_mark_between_its_spaces() {
+    let folder = tempfile::tempdir().unwrap();
+    let old = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../migrations/v1/original-dump.jsonl"
+    );
+    ok(folder.path(), &["load", old]);
+    let new = ok(folder.path(), &["dump", "--all"]);
+    assert_eq!(
+        new.replacen(",\"more\":true", "", 1),
+        fs::read_to_string(old).unwrap()
+    );
 }
 
 #[test]

@@ -271,3 +271,6 @@ impl FromIterator<(Dot, Entry)> for Entries {
         Self(entries.into_iter().collect())
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -25,6 +25,8 @@ mod list;
 mod request;
 mod review;
 mod stored;
+#[cfg(test)]
+mod tests;
 mod traces;
 mod whole;
 

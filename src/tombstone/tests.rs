@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::marker::{Marker, id_digest};
+use super::marker::{ERASED_PREFIX, Marker, id_digest, salted};
 use super::verdict::Candidate;
-use super::{BY_MEANING, Related, TombstoneIndex, Verdict};
+use super::{BY_MEANING, Overrides, Related, TombstoneIndex, Verdict};
 use crate::model::{
-    Embedding, EpisodeId, NewDescription, Observation, Pattern, PatternId, ReplicaId,
+    Embedding, EpisodeId, NewDescription, Observation, Pattern, PatternId, Quote, ReplicaId, Text,
 };
 
 const RAIN: [f32; 2] = [1.0, 0.0];
@@ -75,9 +75,7 @@ fn index(tombstones: &[Pattern]) -> TombstoneIndex {
     TombstoneIndex::new(Some(Arc::new(tombstones.iter().map(entry).collect())))
 }
 
-/// Returns the verdict on the first of the stored patterns.
-fn verdict(tombstones: &[Pattern], patterns: &[Pattern]) -> Verdict {
-    let index = index(tombstones);
+fn related(index: &TombstoneIndex, patterns: &[Pattern]) -> Related {
     let mut related = Related::new();
     for pattern in patterns {
         for tombstone in index.related(pattern) {
@@ -87,7 +85,15 @@ fn verdict(tombstones: &[Pattern], patterns: &[Pattern]) -> Verdict {
                 .push(Arc::new(pattern.clone()));
         }
     }
-    let suspect = index.suspects(&related).remove(&patterns[0].id);
+    related
+}
+
+/// Returns the verdict on the first of the stored patterns.
+fn verdict(tombstones: &[Pattern], patterns: &[Pattern]) -> Verdict {
+    let index = index(tombstones);
+    let suspect = index
+        .suspects(&related(&index, patterns))
+        .remove(&patterns[0].id);
     suspect.map_or(Verdict::Unaffected, |suspect| suspect.verdict)
 }
 
@@ -220,4 +226,63 @@ fn what_was_reported_before_a_later_removal_is_old() {
         verdict_on_report(&[removed_again], &report),
         Verdict::Suppressed
     );
+}
+
+/// Returns the episodes that readers see of a pattern, after "1" was retracted from "a".
+fn after_retraction(markers: &[Marker], pattern: Pattern) -> Option<BTreeSet<EpisodeId>> {
+    let retraction = with(
+        untracked("a", "", ""),
+        &[Marker::Retracted(id_digest(&"1"))],
+    );
+    let index = index(&[with(retraction, markers), by_meaning()]);
+    let related = related(&index, std::slice::from_ref(&pattern));
+    match index
+        .overrides(&related, &index.suspects(&related))
+        .remove(&pattern.id)
+    {
+        Some(visible) => Some(visible?.episodes.clone()),
+        None => Some(pattern.episodes),
+    }
+}
+
+#[test]
+fn a_pattern_loses_a_retracted_episode_and_is_hidden_if_nothing_else_is_left() {
+    let bare = |cited| Pattern {
+        embedding: None,
+        ..stored("a", cited, RAIN)
+    };
+    assert_eq!(after_retraction(&[], bare("1 2")), Some(episodes("2")));
+    assert_eq!(
+        after_retraction(&[], stored("a", "1", RAIN)),
+        Some(episodes(""))
+    );
+    assert_eq!(after_retraction(&[], bare("1")), None);
+}
+
+#[test]
+fn without_recorded_citations_a_survivor_keeps_a_retracted_episode() {
+    let survivors = [Marker::CitingSurvivor(id_digest(&"b"))];
+    let visible = |markers, id| after_retraction(markers, stored(id, "1 2", RAIN)).unwrap();
+    assert_eq!(visible(&survivors, "b"), episodes("1 2"));
+    assert_eq!(visible(&survivors, "c"), episodes("2"));
+    assert_eq!(visible(&[], "c"), episodes("1 2"));
+}
+
+#[test]
+fn an_erased_episode_takes_only_its_own_quote_from_a_pattern_that_has_others() {
+    let id = format!("{ERASED_PREFIX}salt");
+    let index = index(&[with(
+        stored(&id, "", SUN),
+        &[Marker::Erased(salted(&id, &"1"))],
+    )]);
+    for quoted in ["1", "2"] {
+        let mut pattern = stored("a", "1 2", RAIN);
+        pattern.text = Some(Text::new(&Quote::format(quoted, "words")).unwrap());
+        let mut overrides = Overrides::new();
+        index.erased().hide(&pattern, &mut overrides);
+
+        let visible = overrides[&pattern.id].as_ref().unwrap();
+        assert_eq!(visible.episodes, episodes("2"));
+        assert_eq!(visible.text.is_some(), quoted == "2");
+    }
 }

@@ -194,3 +194,22 @@ fn a_rebuild_of_the_index_during_a_rewrite_revives_no_fetched_state() {
         assert_eq!(writer.pattern_count(&space).unwrap(), 1);
     }
 }
+
+#[test]
+fn the_texts_in_the_log_are_read_in_pages() {
+    let store = Store::in_memory().unwrap();
+    let texts = (0..100).map(|id| Observation::new(id.to_string()).text(format!("{id:.<16000}")));
+    store.space("s").unwrap().observe_all(texts).unwrap();
+
+    let page = |from| {
+        let space = SpaceName::new("s").unwrap();
+        store
+            .writer()
+            .unwrap()
+            .inspect(&space, move |replica| replica.logged_texts(from))
+            .unwrap()
+    };
+    let (first, next) = page(0);
+    let (second, next) = page(next.unwrap());
+    assert_eq!((first.len() + second.len(), next), (100, None));
+}

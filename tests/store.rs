@@ -377,12 +377,11 @@ fn a_read_only_store_can_be_read() {
 /// The fixtures were written by earlier versions and must never be regenerated.
 #[test]
 fn stores_of_all_formats_can_be_read() {
-    for format in ["v1", "v2"] {
-        read_store_of(format);
-    }
+    read_store_of("v1", "original-dump.jsonl");
+    read_store_of("v2", "dump.jsonl");
 }
 
-fn read_store_of(format: &str) {
+fn read_store_of(format: &str, dump_name: &str) {
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("migrations")
         .join(format)
@@ -397,7 +396,7 @@ fn read_store_of(format: &str) {
     let dumps = ["a", "b"]
         .map(|name| dump(&store.space(name).unwrap()))
         .concat();
-    let expected = fs::read(fixture.with_file_name("original-dump.jsonl")).unwrap();
+    let expected = fs::read(fixture.with_file_name(dump_name)).unwrap();
 
     // Newer dumps also contain the hashes of replaced events, which changes the final hash. Ignore
     // both.

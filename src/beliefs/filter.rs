@@ -205,7 +205,9 @@ impl BeliefFilter {
         }
 
         let mut records = self.index.all().iter().map(|tombstone| &tombstone.record);
-        if records.any(|record| !record.undone.is_empty()) {
+        if records.any(|record| !record.undone.is_empty())
+            || self.index.erased().deleted_count() > 0
+        {
             let remainders = patterns
                 .values()
                 .filter(|pattern| pattern.embedding.is_none());

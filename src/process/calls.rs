@@ -341,6 +341,13 @@ calls! {
     dump_changes = DumpChanges(space: SpaceName, start: DumpStart, of: Arc<BTreeMap<Key, Digest>>)
         -> DumpChanges, Read, LONG, encode, content(space)
         => writer.dump_changes(&space, start, of)?;
+    /// Like `Write`, for the space and then for its tombstones, in one commit.
+    remove_with_tombstones = RemoveWithTombstones(space: SpaceName, removals: Writes)
+        -> [usize; 2], Write, LONG, encode, Nothing
+        => {
+            record_survivors(writer, search, &local.recent_tombstones, &space, &removals)?;
+            writer.remove_with_tombstones(space, removals)?
+        };
     /// Replaces the texts of a pattern with several that conflict.
     set_texts = SetTexts(space: SpaceName, id: PatternId, texts: Vec<Text>)
         -> (), Write, LONG, encode, Nothing

@@ -172,13 +172,23 @@ impl Space {
             tombstones.change_all(timestamped(updates))?;
         }
 
-        let ids = Vec::from_iter(ids);
-        for space in [self].into_iter().chain(&tombstones) {
-            for batch in ids.chunks(REMOVAL_BATCH) {
-                space.change_all(timestamped(batch.iter().cloned().map(Change::Remove)))?;
-            }
+        self.remove_with_tombstones(&ids, REMOVAL_BATCH).map(drop)
+    }
+
+    /// Removes patterns and their tombstones, and counts both. Each batch is atomic, so an
+    /// interrupted erasure leaves no new tombstone, which would suppress later evidence.
+    fn remove_with_tombstones(
+        &self,
+        ids: &BTreeSet<PatternId>,
+        batch: usize,
+    ) -> Result<[usize; 2]> {
+        let mut totals = [0; 2];
+        for ids in Vec::from_iter(ids).chunks(batch) {
+            let removals = timestamped(ids.iter().copied().cloned().map(Change::Remove));
+            let counts = self.call(|space| Call::remove_with_tombstones(space, removals))?;
+            totals = [totals[0] + counts[0], totals[1] + counts[1]];
         }
-        Ok(())
+        Ok(totals)
     }
 
     fn versions_with_tombstones(&self) -> Result<Vec<(SpaceName, Versions)>> {
@@ -204,11 +214,7 @@ impl Space {
         }
 
         self.record_erased_episodes(ids)?;
-        let mut erasure = Erasure::new(Vec::new())?;
-        self.remove_to_erase(ids, extent, &mut erasure)?;
-        if let Some(tombstones) = self.replication().tombstones()? {
-            tombstones.remove_to_erase(ids, extent, &mut erasure)?;
-        }
+        let mut erasure = self.remove_to_erase(ids, extent)?;
         if extent == Extent::WholeHistory {
             erasure.keys = vec![ALL_PATTERNS];
         }
@@ -293,36 +299,27 @@ impl Space {
         Ok(())
     }
 
-    /// Removes patterns, and adds their keys and the removal events to an erase request.
-    fn remove_to_erase(
-        &self,
-        ids: &BTreeSet<PatternId>,
-        extent: Extent,
-        erasure: &mut Erasure,
-    ) -> Result<()> {
-        let before = self.replication().versions()?;
-        let mut removed = 0;
-        for batch in Vec::from_iter(ids).chunks(PATTERNS_MAX) {
-            removed += self.remove_all(batch)?;
+    /// Removes patterns and their tombstones. Returns a request with their keys and those events.
+    fn remove_to_erase(&self, ids: &BTreeSet<PatternId>, extent: Extent) -> Result<Erasure> {
+        let mut earlier = self.versions_with_tombstones()?.into_iter();
+        let counts = self.remove_with_tombstones(ids, PATTERNS_MAX)?;
+
+        let mut erasure = Erasure::new(Vec::new())?;
+        for ((space, after), removed) in self.versions_with_tombstones()?.into_iter().zip(counts) {
+            let before = match earlier.next() {
+                Some((_, before)) if removed == ids.len() && extent == Extent::Patterns => before,
+                // The events of earlier removals are unknown, so a request that covers any depends
+                // on this node's whole version vector.
+                _ => Versions::default(),
+            };
+            erasure
+                .events
+                .extend(events_between(&space, &before, &after));
+            erasure
+                .keys
+                .extend(ids.iter().map(|id| key(space.as_str(), id)));
         }
-
-        // The events of earlier removals are unknown, so a request that covers any depends on this
-        // node's whole version vector.
-        let removed_all_here = removed == ids.len() && extent == Extent::Patterns;
-        let before = if removed_all_here {
-            before
-        } else {
-            Versions::default()
-        };
-
-        let after = self.replication().versions()?;
-        erasure
-            .events
-            .extend(events_between(&self.name, &before, &after));
-        erasure
-            .keys
-            .extend(ids.iter().map(|id| key(self.name(), id)));
-        Ok(())
+        Ok(erasure)
     }
 
     /// Carries out a request on this node. Returns the ids under which other nodes receive it,

@@ -102,6 +102,15 @@ impl Erased {
         self.append(&markers, nonce)
     }
 
+    /// Whether a pattern is what an engine's concurrent write has left of a baseless one: episodes
+    /// without the description.
+    pub fn is_remainder(&self, pattern: &Pattern) -> bool {
+        pattern.embedding.is_none()
+            && pattern.label.is_none()
+            && !pattern.sources.has_manual_writes
+            && self.is_thinned(&pattern.id)
+    }
+
     /// Whether deletions have left a pattern with nothing but what engines derived from them. No
     /// single node may have retracted the last episode, and some patterns never had one.
     pub fn is_baseless(&self, pattern: &Pattern) -> bool {

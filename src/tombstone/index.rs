@@ -288,6 +288,16 @@ impl TombstoneIndex {
                 related.extend(self.similar(embedding).into_iter().map(|(_, index)| index));
             }
         }
+
+        // No tombstone keeps an embedding that came from deleted episodes, so only the evidence can
+        // show the meaning.
+        if self.erased.is_remainder(pattern) {
+            for episode in &pattern.episodes {
+                let removed = self.by_episode.get(episode).into_iter();
+                let ids = removed.chain(self.by_retracted.get(&id_digest(episode)));
+                related.extend(ids.flatten().filter_map(|id| self.position(id)));
+            }
+        }
         related
     }
 

@@ -203,6 +203,18 @@ impl Writer {
         })
     }
 
+    /// Applies `removals` to a space and to its tombstones. Returns how many had an effect on each.
+    pub fn remove_with_tombstones(&self, space: SpaceName, removals: Writes) -> Result<[usize; 2]> {
+        let tombstone_space = tombstone::space_of(&space);
+        self.wait(OWN_COMMIT, move |writer| {
+            let patterns = writer.write(&space, &removals)?;
+            if !writer.replicas.contains_key(&tombstone_space) {
+                return Ok([patterns, 0]);
+            }
+            Ok([patterns, writer.write(&tombstone_space, &removals)?])
+        })
+    }
+
     /// Applies the changes reported by an engine, skipping those that the store rejects. Tombstones
     /// are left unchanged.
     pub fn report(&self, space: SpaceName, changes: Writes) -> Result<Vec<Reported>> {

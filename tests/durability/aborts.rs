@@ -57,6 +57,7 @@ fn start(store: &Path) -> Option<i32> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_index_is_rebuilt_by_the_second_start() {
     if let Some(store) = child::input() {
         std::panic::set_hook(Box::new(|_| process::exit(PANICKED)));

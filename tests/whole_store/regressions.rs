@@ -49,3 +49,32 @@ fn a_tenant_that_is_dropped_twice_keeps_no_erased_bytes() {
         ],
     );
 }
+
+#[test]
+fn a_pattern_that_has_lost_its_embedding_to_a_deletion_keeps_no_retracted_episode() {
+    run(
+        7_000_216,
+        &[
+            (0, 1, Learn(0)),
+            (2, 1, Overhear(50)),
+            (1, 0, Pull(2)),
+            (0, 1, Forget(22)),
+            (1, 0, Pull(0)),
+            (2, 1, Overhear(15)),
+            (1, 1, Retract(1)),
+        ],
+    );
+}
+
+#[test]
+fn an_interrupted_erasure_suppresses_no_later_evidence() {
+    run(
+        895_035_381,
+        &[
+            (0, 0, Learn(0)),
+            (0, 0, Crash(4)),
+            (0, 0, EraseTenant),
+            (2, 0, Learn(0)),
+        ],
+    );
+}

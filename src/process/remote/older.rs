@@ -14,7 +14,7 @@ use crate::process::network::NetworkCall;
 use crate::process::status::QuickStatus;
 use crate::search::{SearchHit, Selection, over_fetch};
 use crate::tombstone::space_of;
-use crate::writer::{DumpChanges, DumpStart, Erasure, Error, Result};
+use crate::writer::{DumpChanges, DumpStart, Erasure, Error, ErrorKind, Result};
 
 /// Something that older lock holders cannot do, and that callers must know before they write.
 /// Listed in the order of introduction, so each implies the earlier ones.
@@ -111,6 +111,15 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
                 }
             }
             Reply::DumpChanges(changes)
+        }
+        Call::RemoveWithTombstones(space, removals) => {
+            let remove = |space| holder.call(&Call::write(space, removals.clone()));
+            let patterns = remove(space.clone())?;
+            let tombstones = match remove(space_of(space)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => 0,
+                count => count?,
+            };
+            Reply::RemoveWithTombstones([patterns, tombstones])
         }
         Call::Candidates(..) => Reply::Candidates(None),
         Call::Continuations(space, ids) => {

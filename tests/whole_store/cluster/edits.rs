@@ -155,13 +155,7 @@ impl Cluster {
         let ids = self.patterns_of(node, tenant, topic)?;
         self.waive_for_erasure(tenant, topic);
         let space = self.nodes[node].space(tenant)?;
-        let erased = space.erase(ids, Duration::ZERO);
-        if erased.is_err() {
-            // An erasure begins with a removal, whose tombstone may remain.
-            self.oracle
-                .waive_subject(Kept, tenant, Subject::Topic(topic));
-        }
-        erased.map(drop)
+        space.erase(ids, Duration::ZERO).map(drop)
     }
 
     /// An erasure also deletes the tombstones, and does not cover concurrent writes.

@@ -157,6 +157,9 @@ fn serve_takes_the_store_from_a_dump_whose_output_is_blocked() {
     assert!(output.stdout == ok(store, &["dump", "--all"]).as_bytes());
 }
 
+/// The numbers in the embeddings of all tenants, which make a backup much larger than a pipe.
+const NUMBERS: usize = 40_000;
+
 /// A server whose engine reports one new episode after another.
 struct Server {
     host: RwLock<Option<Host>>,
@@ -189,7 +192,7 @@ impl Server {
         let name = self.tenant(episode);
         let found = Observation::new("topic")
             .episodes([episode.to_string()])
-            .vector(&[0.123_456; 768])
+            .vector(&vec![0.123_456; NUMBERS / self.tenants])
             .confidence(0.5);
         let report = host
             .tenant(&name)
@@ -214,7 +217,7 @@ impl Server {
         let store = || self.host().unwrap().store().clone();
         let output = dump_slowly(
             directory,
-            self.tenants as u64 * 900,
+            (NUMBERS + 150 * self.tenants) as u64,
             &[
                 &|| store().maintenance().compact().unwrap(),
                 &|| {
@@ -280,7 +283,7 @@ fn each_backup_of_a_busy_server_holds_all_acknowledged_reports() {
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
                 server.report();
-                thread::sleep(Duration::from_millis(10));
+                thread::sleep(Duration::from_millis(50));
             }
         });
         let backups = scope.spawn(|| {

@@ -89,8 +89,8 @@ impl Planned {
         texts.iter().zip(1..).map(plan).collect()
     }
 
-    /// Like [`Planned::other_texts`], and removes the texts in `entries`. Plans nothing if there are
-    /// none.
+    /// Like [`Planned::other_texts`], and removes the texts in `entries`. Plans nothing if there
+    /// are none.
     pub fn replace_texts(
         pattern: &PatternId,
         entries: &Entries,

@@ -25,7 +25,7 @@ const PEERS: &str = "peers.json";
 /// [`PEERS`].
 const SPACES: &str = "spaces.json";
 
-/// What the node shares, and with whom.
+/// The spaces that the node shares, and the peers that may have them.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
 struct Policy {
     /// The number of changes so far.

@@ -23,7 +23,7 @@ pub enum Limit {
     Page,
 }
 
-/// What a simulation provides in place of the real world. `None` keeps the real value.
+/// A simulation's replacement for the real world. `None` keeps the real value.
 pub trait Environment: Send + Sync {
     /// The wall-clock time.
     fn now(&self) -> Option<SystemTime> {

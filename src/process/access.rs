@@ -4,8 +4,8 @@
 //! attaching to the new lock holder or opening the store in this process. The file lock alone
 //! decides which process is the lock holder, and every call must be safe to retry.
 //!
-//! A server asks for the store with a [`Claim`]. A lock holder in shared mode then closes the store,
-//! and attaches to the server.
+//! A server asks for the store with a [`Claim`]. A lock holder in shared mode then closes the
+//! store, and attaches to the server.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -87,6 +87,6 @@ fn assert_is_listed() {
     let is_this_test = |line: &str| line.split_whitespace().take(2).eq([target, test]);
     assert!(
         MODELS.lines().any(is_this_test),
-        "tests/models.txt lacks the line `{target} {test}`"
+        "tests/models.txt is missing the line `{target} {test}`"
     );
 }

@@ -76,7 +76,7 @@ pub(super) struct CatchUpClient {
     hashed: Versions,
     /// How many patterns the peer has reported as lost.
     lost: usize,
-    /// What the repair of a damaged log must not bring back.
+    /// The removals that the repair of a damaged log must not undo.
     logged_removals: BTreeMap<Key, Vec<Event>>,
     /// Whether the peer has sent entries that this replica has removed.
     has_sent_removed: bool,

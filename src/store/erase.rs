@@ -175,8 +175,8 @@ impl Space {
         self.remove_with_tombstones(&ids, REMOVAL_BATCH).map(drop)
     }
 
-    /// Removes patterns and their tombstones, and counts both. Each batch is atomic, so an
-    /// interrupted erasure leaves no new tombstone, which would suppress later evidence.
+    /// Removes patterns and their tombstones, and counts both. Each batch is one commit, so an
+    /// interrupted erasure leaves no active tombstone, which would suppress later evidence.
     fn remove_with_tombstones(
         &self,
         ids: &BTreeSet<PatternId>,
@@ -302,7 +302,9 @@ impl Space {
     /// Removes patterns and their tombstones. Returns a request with their keys and those events.
     fn remove_to_erase(&self, ids: &BTreeSet<PatternId>, extent: Extent) -> Result<Erasure> {
         let mut earlier = self.versions_with_tombstones()?.into_iter();
-        let counts = self.remove_with_tombstones(ids, PATTERNS_MAX)?;
+        // A feed may have started a continuation since `ids` were listed.
+        let current = self.with_continuations(ids.clone())?;
+        let counts = self.remove_with_tombstones(&current, PATTERNS_MAX)?;
 
         let mut erasure = Erasure::new(Vec::new())?;
         for ((space, after), removed) in self.versions_with_tombstones()?.into_iter().zip(counts) {

@@ -289,15 +289,26 @@ impl TombstoneIndex {
             }
         }
 
-        // No tombstone keeps an embedding that came from deleted episodes, so only the evidence can
-        // show the meaning.
         if self.erased.is_remainder(pattern) {
-            for episode in &pattern.episodes {
-                let removed = self.by_episode.get(episode).into_iter();
-                let ids = removed.chain(self.by_retracted.get(&id_digest(episode)));
-                related.extend(ids.flatten().filter_map(|id| self.position(id)));
-            }
+            related.extend(self.related_by_evidence(pattern));
         }
+        related
+    }
+
+    /// Matches a pattern whose embedding was deleted. Topics can share an episode, so a removal
+    /// applies only if the pattern has no other evidence.
+    fn related_by_evidence(&self, pattern: &Pattern) -> BTreeSet<usize> {
+        let mut related = BTreeSet::new();
+        for episode in &pattern.episodes {
+            let removed = self.by_episode.get(episode).into_iter();
+            let ids = removed.chain(self.by_retracted.get(&id_digest(episode)));
+            related.extend(ids.flatten().filter_map(|id| self.position(id)));
+        }
+        related.retain(|index| {
+            let record = &self.all[*index].record;
+            let is_old = |episode| record.removed.contains(episode) || record.is_retracted(episode);
+            !record.is_active() || pattern.episodes.iter().all(is_old)
+        });
         related
     }
 

@@ -286,3 +286,25 @@ fn an_erased_episode_takes_only_its_own_quote_from_a_pattern_that_has_others() {
         assert_eq!(visible.text.is_some(), quoted == "2");
     }
 }
+
+#[test]
+fn a_removal_covers_a_pattern_whose_embedding_was_deleted_only_if_it_has_no_other_evidence() {
+    let id = format!("{ERASED_PREFIX}salt");
+    let tombstones = [
+        with(tombstone("a", "1 2", ""), &[survivor("a")]),
+        with(stored(&id, "", SUN), &[Marker::Thinned(salted(&id, &"b"))]),
+        by_meaning(),
+    ];
+    let judge = |id, cited| {
+        verdict(
+            &tombstones,
+            &[Pattern {
+                embedding: None,
+                ..stored(id, cited, RAIN)
+            }],
+        )
+    };
+    assert_eq!(judge("b", "2"), Verdict::Suppressed);
+    assert_eq!(judge("b", "2 3"), Verdict::Unaffected);
+    assert_eq!(judge("c", "2"), Verdict::Unaffected);
+}

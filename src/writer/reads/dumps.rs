@@ -53,6 +53,8 @@ pub struct DumpEnd {
 impl Writer {
     /// Finishes any pending merge in the space. Fails if patterns are lost.
     pub fn start_dump(&self, space: &SpaceName) -> Result<DumpStart> {
+        // A backup probes for the tombstones of every space, which this answers without a job.
+        self.existing(space)?;
         self.inspect_whole(space, |replica| {
             Ok(DumpStart {
                 position: replica.storage().log_end(),

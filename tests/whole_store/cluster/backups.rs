@@ -57,6 +57,8 @@ impl Cluster {
                     _,
                     Action::LoseStore | Action::LoseLogFile(_) | Action::LoseLogFileAndIndex(_),
                 ) => at == node,
+                // After the loss of a log file, the index may be all that is left.
+                (at, _, Action::LoseIndex) => at == node && self.has_damage,
                 _ => false,
             })
         };

@@ -1,11 +1,11 @@
 //! Tests which handles step aside for a server, and that each side waits for the other.
 
-use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Barrier};
 use std::thread;
 use std::time::{Duration, SystemTime};
+use std::{fs, io};
 
 use consilience::platform::environment::{self, Environment};
 use consilience::{Config, ConnectionSettings, Error, ErrorKind, Host, Store};
@@ -124,6 +124,11 @@ fn commands_and_servers_wait_for_a_slow_start_and_a_slow_shutdown() {
     for is_opening in [true, false] {
         let directory = tempfile::tempdir().unwrap();
         drop(Store::open(&directory).unwrap());
+        // With a new file, the store counts as a copy, and reads the clock while it is opened.
+        let [format, copy] = ["FORMAT", "copy"].map(|name| directory.path().join(name));
+        fs::copy(&format, &copy).unwrap();
+        fs::rename(copy, format).unwrap();
+
         let machine = Arc::new(SlowMachine {
             is_slow: is_opening.into(),
             stalled: Barrier::new(2),

@@ -107,6 +107,12 @@ fn a_neighbor_keeps_an_address_that_was_dialed_for_another_peer() {
     assert_eq!(small(870).run().err(), None);
 }
 
+/// In this history, a node behind a firewall takes a running clone for a replaced node.
+#[test]
+fn a_forgotten_node_is_dialed_again_after_its_next_heartbeat() {
+    assert_eq!(small(895_035_206).run().err(), None);
+}
+
 #[test]
 fn histories_exercise_every_fault() {
     let mut missing = EXERCISED.to_vec();

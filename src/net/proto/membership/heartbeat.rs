@@ -223,7 +223,15 @@ impl Heartbeats {
                 {
                     peer.replica = Some(info.replica);
                 }
+                let contact = info.contact.clone();
                 cluster.roster.set_info(node, info.checksum(), info);
+
+                // A full mesh dials only its peers, and this one may have been forgotten.
+                if cluster.is_small() && !cluster.is_suspect(&cluster.node(contact.id), cx.now) {
+                    cluster
+                        .peers
+                        .add_addresses(contact.id, contact.addresses, cx);
+                }
             }
         }
         self.request_infos(from, cluster, cx);

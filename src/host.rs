@@ -1,24 +1,41 @@
 //! [`Host`]: a store, its network and its monitor, for a server that has a consolidation engine.
 //!
 //! This layer stores nothing of its own. A [`Tenant`] is a space with a cached feed by meaning.
+//!
+//! No read waits for a commit. One thread does the writes that reads leave undone (`shared.rs`),
+//! and another one takes the readings of the monitor.
 
+mod shared;
 mod tenant;
+mod worker;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
+use self::shared::Shared;
 pub use self::tenant::Tenant;
+use self::worker::Worker;
 use crate::model::SpaceName;
 use crate::monitor::Monitor;
 use crate::net::ConnectionSettings;
-use crate::store::Store;
+use crate::platform::sync_directory;
+use crate::process::PeerState;
+use crate::store::{Store, checked_threshold};
 use crate::writer::{Error, ErrorKind, Result, lock};
+
+/// The pause between two readings of the monitor that nobody has asked for.
+const READ_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a health check waits for a new reading. Kubernetes gives a probe one second by default.
+const READ_WAIT: Duration = Duration::from_millis(500);
+/// How long a closing host waits for its peers. Kubernetes allows 30 s for the whole shutdown.
+const HANDOVER_TIME: Duration = Duration::from_secs(3);
 
 /// Replicates the results of a server's consolidation engine, for any number of tenants.
 ///
-/// Clones are cheap. The store closes when the last host and [`Tenant`] are dropped. Every method
-/// except [`store`](Self::store) can wait for the disk.
+/// Clones are cheap. The store closes when the last host and [`Tenant`] are dropped. Only opening
+/// and closing wait for the disk.
 ///
 /// ```
 /// use consilience::{ConnectionSettings, Host, Observation};
@@ -41,8 +58,9 @@ pub struct Host(Arc<Inner>);
 
 struct Inner {
     store: Store,
-    monitor: Monitor,
-    quotes_episodes: bool,
+    monitor: Arc<Monitor>,
+    readings: Worker,
+    shared: Arc<Shared>,
     tenants: Mutex<BTreeMap<SpaceName, Tenant>>,
 }
 
@@ -70,46 +88,99 @@ impl Host {
 
     /// Like [`Host::open`], for a store that this process already has open.
     pub fn new(store: Store, settings: &ConnectionSettings) -> Result<Self> {
+        let threshold = settings
+            .belief_threshold
+            .map(checked_threshold)
+            .transpose()?;
         store.cluster().connect_with(settings)?;
+        store.note_feed();
+
+        let monitor =
+            Monitor::without_changes(&store, settings.node_name(), settings.alert_after())?;
+        let monitor = Arc::new(monitor);
         Ok(Self(Arc::new(Inner {
-            monitor: Monitor::new(&store, settings.node_name(), settings.alert_after())?,
+            readings: start_readings(&store, monitor.clone())?,
+            monitor,
             store,
-            quotes_episodes: settings.quote_episodes,
+            shared: Shared::start(settings.quote_episodes, threshold)?.into(),
             tenants: Mutex::default(),
         })))
     }
 
-    /// Returns the tenant whose patterns are in the space `name`, which is created if it is
-    /// missing. A space that was [dropped](crate::Cluster::drop_space) stays dropped.
+    /// Returns the tenant whose patterns are in the space `name`. Writes nothing: the first report
+    /// or deletion creates the space. One that was [dropped](crate::Cluster::drop_space) stays
+    /// dropped. Fails only if the name is invalid.
     pub fn tenant(&self, name: impl AsRef<str>) -> Result<Tenant> {
         let name = SpaceName::new(name.as_ref())?;
         if name.is_local() {
             let message = format!("tenant name \"{name}\" must not start with a dot");
             return Err(Error::new(ErrorKind::Invalid, message));
         }
-        if let Some(tenant) = lock(&self.0.tenants).get(&name) {
+
+        let mut tenants = lock(&self.0.tenants);
+        if let Some(tenant) = tenants.get(&name) {
             return Ok(tenant.clone());
         }
-
-        let new = Tenant::open(self.0.store.clone(), name.clone(), self.0.quotes_episodes)?;
-        Ok(lock(&self.0.tenants).entry(name).or_insert(new).clone())
+        let new = Tenant::open(&self.0.store.handle_of(name.clone()), self.0.shared.clone())?;
+        tenants.insert(name, new.clone());
+        Ok(new)
     }
 
     /// Checks the store and its peers, and returns the result as JSON. `Err` means unhealthy and
     /// lists the reasons; serve it with HTTP status 503.
+    ///
+    /// Waits at most half a second for a new reading, and otherwise uses the last one. A disk that
+    /// stalls fails the check within 20 seconds, even if nothing is being written.
     pub fn health(&self) -> Result<String, String> {
-        self.0.monitor.update();
+        self.0.readings.run_now(READ_WAIT);
         self.0.monitor.health()
     }
 
-    /// Returns the current metrics in the Prometheus text format, or why they cannot be read.
+    /// Returns the metrics in the Prometheus text format, or why they cannot be read. Waits no
+    /// longer than [`health`](Self::health).
     pub fn metrics(&self) -> Result<String, String> {
-        self.0.monitor.update();
+        self.0.readings.run_now(READ_WAIT);
         self.0.monitor.metrics(false)
+    }
+
+    /// Finishes the reports and deletions in progress, gives the connected peers up to three
+    /// seconds to receive all writes, and [closes](Store::close) the store. Later writes fail with
+    /// [`ErrorKind::Closed`].
+    ///
+    /// Logs a warning if a peer has not confirmed in time. That peer gets the writes from another
+    /// node, or after this one's next start.
+    pub fn close(&self) {
+        self.0.shared.end_writes();
+
+        let cluster = self.0.store.cluster();
+        let mut peers = cluster.peers().unwrap_or_default().into_iter();
+        if peers.any(|peer| !matches!(peer.state, PeerState::Unreachable { .. }))
+            && let Err(error) = cluster.wait(HANDOVER_TIME)
+        {
+            tracing::warn!(%error, "closing before all peers have the last writes");
+        }
+        self.0.store.close();
     }
 
     /// Returns the store, for tasks such as backups and the placement of tenants.
     pub fn store(&self) -> &Store {
         &self.0.store
     }
+}
+
+/// Starts the thread that updates `monitor`. The readings stop, and grow old, if the disk stalls.
+fn start_readings(store: &Store, monitor: Arc<Monitor>) -> Result<Worker> {
+    let directory = store.directory();
+    let mut probed_at = Instant::now();
+    Worker::start("consilience-monitor", READ_INTERVAL, move || {
+        if let Some(directory) = &directory
+            && probed_at.elapsed() >= READ_INTERVAL
+        {
+            // Only the delay matters. The directory may have been moved, which is harmless.
+            let _ = sync_directory(directory);
+            probed_at = Instant::now();
+        }
+        monitor.update();
+        READ_INTERVAL
+    })
 }

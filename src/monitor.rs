@@ -18,7 +18,8 @@ use self::reader::{RECENT_CHANGES, Reader};
 use self::reading::{FeedReading, Reading, is_only_alive};
 use crate::writer::{Result, lock};
 use crate::{
-    ConfiguredPeer, ConfiguredState, Error, PeerState, PeerStatus, SpaceStatus, Status, Store,
+    ConfiguredPeer, ConfiguredState, Error, PeerState, PeerStatus, SpaceName, SpaceStatus, Status,
+    Store,
 };
 
 /// The store is considered unresponsive after this long without a successful reading.
@@ -26,6 +27,8 @@ const READ_AGE_MAX: Duration = Duration::from_secs(15);
 /// How long a node may take to reach the first of its configured peers. The first node of a cluster
 /// must be healthy for a while, because an orchestrator may wait for that to start the second.
 const JOIN_TIME_MAX: Duration = Duration::from_secs(30);
+/// How long a node may take to create a space that its neighbor has.
+const CREATE_TIME_MAX: Duration = Duration::from_secs(30);
 /// The number of samples in each rate history: two minutes at one reading per second.
 const HISTORY_LENGTH: usize = 120;
 
@@ -71,8 +74,28 @@ impl Monitor {
         node: impl Into<String>,
         alarm_after: Option<Duration>,
     ) -> Result<Self> {
+        Self::with_reader(Reader::new(store.clone()), node.into(), alarm_after)
+    }
+
+    /// Like [`Monitor::new`], without the recent changes of the status page. Its readings write
+    /// nothing.
+    #[cfg(feature = "net")]
+    pub(crate) fn without_changes(
+        store: &Store,
+        node: String,
+        alarm_after: Option<Duration>,
+    ) -> Result<Self> {
         let mut reader = Reader::new(store.clone());
-        let state = State::new(node.into(), reader.read()?, alarm_after);
+        reader.lists_changes = false;
+        Self::with_reader(reader, node, alarm_after)
+    }
+
+    fn with_reader(
+        mut reader: Reader,
+        node: String,
+        alarm_after: Option<Duration>,
+    ) -> Result<Self> {
+        let state = State::new(node, reader.read()?, alarm_after);
         Ok(Self {
             reader: Mutex::new(reader),
             state: Mutex::new(state),
@@ -156,6 +179,8 @@ struct State {
     lagging_since: BTreeMap<String, SystemTime>,
     /// Since when readings have listed each configured peer as never reached, keyed by address.
     unreached_since: BTreeMap<String, Instant>,
+    /// Since when readings have listed each space as stranded.
+    stranded_since: BTreeMap<SpaceName, Instant>,
 }
 
 impl State {
@@ -172,6 +197,7 @@ impl State {
             was_connected: false,
             lagging_since: BTreeMap::new(),
             unreached_since: BTreeMap::new(),
+            stranded_since: BTreeMap::new(),
         };
         state.track_unreached_peers();
         state
@@ -222,6 +248,15 @@ impl State {
         self.read_at = Instant::now();
         self.failure = None;
         self.track_unreached_peers();
+
+        let stranded = &self.last.stranded;
+        self.stranded_since
+            .retain(|space, _| stranded.contains_key(space));
+        for space in stranded.keys() {
+            self.stranded_since
+                .entry(space.clone())
+                .or_insert(self.read_at);
+        }
     }
 
     fn track_unreached_peers(&mut self) {
@@ -318,6 +353,28 @@ impl State {
             .chain(damage)
             .chain(waiting)
             .chain(new)
+            .chain(self.stranded_problems())
+    }
+
+    /// Returns a message for each cause that keeps spaces from replicating, with their names.
+    fn stranded_problems(&self) -> impl Iterator<Item = String> {
+        let mut by_cause = BTreeMap::<&str, Vec<&str>>::new();
+        for (space, limit) in &self.last.stranded {
+            let cause = match (limit, self.stranded_since.get(space)) {
+                (Some(limit), _) => limit,
+                (None, Some(since)) if self.read_at - *since >= CREATE_TIME_MAX => {
+                    "this node or a peer has not created them"
+                }
+                (None, _) => continue,
+            };
+            by_cause.entry(cause).or_default().push(space.as_str());
+        }
+        by_cause.into_iter().map(|(cause, spaces)| {
+            format!(
+                "Spaces are missing replicas ({cause}): {}.",
+                spaces.join(", ")
+            )
+        })
     }
 
     /// Returns a message for each problem on this node or its peers.
@@ -464,6 +521,7 @@ mod tests {
             status: from_json(status),
             unknown_roots: [].into(),
             peers: vec![from_json(peer)],
+            stranded: BTreeMap::new(),
             placements: BTreeMap::new(),
             feeds: Vec::new(),
             configured_peers: Vec::new(),
@@ -535,7 +593,7 @@ mod tests {
     fn the_manual_lists_every_metric() {
         let mut reading = reading(&json!("InSync"));
         reading.feeds.push(FeedReading {
-            space: crate::SpaceName::new("space").unwrap(),
+            space: SpaceName::new("space").unwrap(),
             counters: crate::FeedCounters::default(),
             beliefs: 0,
             awaits_tombstones: false,
@@ -552,6 +610,30 @@ mod tests {
         let served = names(&metrics::text(&reading, true, false), "# TYPE consilience_");
         let manual = include_str!("../docs/operations/monitoring.md");
         assert_eq!(names(manual, "| `consilience_"), served);
+    }
+
+    #[test]
+    fn a_stranded_space_is_named_at_once_if_a_limit_is_the_cause_and_otherwise_later() {
+        let stranded = || {
+            let mut reading = reading(&json!("InSync"));
+            for (space, limit) in [("acme", Some("a limit".into())), ("zenith", None)] {
+                reading
+                    .stranded
+                    .insert(SpaceName::new(space).unwrap(), limit);
+            }
+            reading
+        };
+        let mut state = State::new(String::new(), stranded(), None);
+        state.update(Ok(stranded()));
+        assert_eq!(
+            state.problems(),
+            ["Spaces are missing replicas (a limit): acme."]
+        );
+
+        state.read_at += CREATE_TIME_MAX;
+        assert!(state.problems()[1].ends_with("zenith."));
+        state.update(Ok(reading(&json!("InSync"))));
+        assert!(state.problems().is_empty() && state.stranded_since.is_empty());
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::groups::Groups;
-use crate::model::{EpisodeId, Pattern, PatternId, Snapshot};
+use crate::model::{EpisodeId, Part, Pattern, PatternId, Snapshot};
 use crate::tombstone::{BY_MEANING, Overrides, Related, TombstoneIndex, Verdict};
 
 /// Up to this many changed patterns are compared with every tombstone. For more, it is cheaper to
@@ -26,7 +26,7 @@ pub struct BeliefFilter {
     has_new_erasures: bool,
     /// For each pattern, the ids of the tombstones that have its id or its meaning.
     related: BTreeMap<PatternId, BTreeSet<PatternId>>,
-    /// The patterns to which engines have added erased episodes.
+    /// The patterns to which engines have added erased episodes, and the baseless ones.
     citing_erased: BTreeSet<PatternId>,
     /// The patterns that may have joined or left `citing_erased` since the last update.
     unchecked: BTreeSet<PatternId>,
@@ -66,9 +66,12 @@ impl BeliefFilter {
         let tombstones = std::mem::take(&mut self.changed_tombstones);
         let has_new_tombstones = !tombstones.is_empty();
         let is_related = |filter: &Self| {
-            changed
-                .iter()
-                .any(|id| filter.related.contains_key(id) || filter.citing_erased.contains(id))
+            changed.iter().any(|id| {
+                filter.related.contains_key(id)
+                    || filter.citing_erased.contains(id)
+                    // A baseless pattern is visible while its continuations have episodes.
+                    || !filter.citing_erased.is_empty() && Part::of_continuation(id).is_some()
+            })
         };
         let was_related = is_related(self);
         if tombstones.contains(BY_MEANING) || changed.len() > INCREMENTAL_MAX {
@@ -98,7 +101,9 @@ impl BeliefFilter {
         let suspects = self.index.suspects(&related);
         let mut overrides = self.index.overrides(&related, &suspects);
         for pattern in self.citing_erased.iter().filter_map(|id| patterns.get(id)) {
-            self.index.erased().hide(pattern, &mut overrides);
+            if !pattern.episodes.is_empty() || !is_continued(patterns, &pattern.id) {
+                self.index.erased().hide(pattern, &mut overrides);
+            }
         }
         let previous = std::mem::replace(&mut self.overrides, overrides);
 
@@ -146,7 +151,9 @@ impl BeliefFilter {
     }
 
     fn find_erased<'a>(&mut self, patterns: impl Iterator<Item = &'a Arc<Pattern>>) {
-        let affected = patterns.filter(|pattern| self.index.erased().affects(pattern));
+        let erased = self.index.erased();
+        let affected =
+            patterns.filter(|pattern| erased.affects(pattern) || erased.is_baseless(pattern));
         self.citing_erased
             .extend(affected.map(|pattern| pattern.id.clone()));
     }
@@ -228,4 +235,11 @@ impl BeliefFilter {
             self.relate(patterns, &id);
         }
     }
+}
+
+/// Whether a later part of the pattern has episodes. Only the first part has the description.
+fn is_continued(patterns: &Snapshot, id: &PatternId) -> bool {
+    Part::of(id)
+        .later_in(patterns)
+        .any(|part| !part.episodes.is_empty())
 }

@@ -1,7 +1,8 @@
 //! Hides deleted episodes from reads.
 //!
-//! Each call and each direct read of a space has to name a [`Shows`]. The episodes are retracted
-//! before the read. That can fail, as on a full disk, so a result that has any is also redacted.
+//! Each call and each direct read of a space has to name a [`Shows`]. Every result with episodes
+//! or texts is redacted. Ids and counts are only exact after a retraction, which comes first unless
+//! the read is [passive](ReadMode::Passive).
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use crate::model::{Growth, Pattern, PatternId, SpaceName};
 use crate::replica::State;
 use crate::search::SearchHit;
 use crate::tombstone::Erased;
-use crate::writer::{DumpChanges, DumpEnd, Page, PastChange, Result};
+use crate::writer::{DumpChanges, DumpEnd, Page, PastChange, ReadMode, Result};
 
 /// Removes the deleted episodes and their quotes from a result, or fails.
 pub type Redaction<T> = fn(&mut T, &SpaceName, &Erased) -> Result<()>;
@@ -40,9 +41,14 @@ impl<T> Shows<T> {
     }
 
     /// Runs `read`, and hides the deleted episodes from it.
-    pub fn read(self, retractor: &Retractor, read: impl FnOnce() -> Result<T>) -> Result<T> {
+    pub fn read(
+        self,
+        retractor: &Retractor,
+        mode: ReadMode,
+        read: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
         if let Self::Ids(space) | Self::Content(space, _) = &self {
-            retractor.before_read(space);
+            retractor.before_read(space, mode)?;
         }
         let mut result = read()?;
         if let Self::Content(space, redact) = &self
@@ -61,18 +67,18 @@ pub trait Redact {
 }
 
 impl Redact for Option<Pattern> {
-    fn redact(&mut self, _: &SpaceName, deleted: &Erased) -> Result<()> {
+    fn redact(&mut self, space: &SpaceName, deleted: &Erased) -> Result<()> {
         if let Some(pattern) = self {
-            deleted.redact(pattern);
+            deleted.redact(pattern, space.is_hidden());
         }
         Ok(())
     }
 }
 
 impl Redact for Page<Pattern> {
-    fn redact(&mut self, _: &SpaceName, deleted: &Erased) -> Result<()> {
+    fn redact(&mut self, space: &SpaceName, deleted: &Erased) -> Result<()> {
         for pattern in &mut self.0 {
-            deleted.redact(pattern);
+            deleted.redact(pattern, space.is_hidden());
         }
         Ok(())
     }
@@ -80,8 +86,8 @@ impl Redact for Page<Pattern> {
 
 /// The match itself could reveal a deleted quote, so the whole hit goes.
 impl Redact for Vec<SearchHit> {
-    fn redact(&mut self, _: &SpaceName, deleted: &Erased) -> Result<()> {
-        self.retain_mut(|(pattern, _)| !deleted.redact(pattern));
+    fn redact(&mut self, space: &SpaceName, deleted: &Erased) -> Result<()> {
+        self.retain_mut(|(pattern, _)| !deleted.redact(pattern, space.is_hidden()));
         Ok(())
     }
 }

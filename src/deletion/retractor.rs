@@ -1,13 +1,14 @@
 //! Keeps deleted episodes, and what engines wrote before an erasure, out of every read.
 //!
 //! Such data can enter a space at any time: from a peer, the trash, a backup or a manual write.
-//! Before a read, the retractor therefore checks what has changed since the previous one, and
-//! removes that data with ordinary events. For a space without deletions, this costs one lookup.
+//! The retractor checks what has changed since its last run, and removes that data with ordinary
+//! events. For a space without deletions, this costs one lookup.
 //!
-//! That is not possible on a full disk, in a read-only store, or for what a running merge brings,
-//! so the patterns that a read returns are also redacted, and a dump fails.
+//! Until then, reads are redacted, and a dump fails. Redaction takes no lock that is held across a
+//! commit, so it also works on a full, read-only or stalled disk.
 
 mod deletions;
+mod sentinels;
 mod space_erasure;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,29 +16,38 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use self::deletions::Deletions;
+use self::sentinels::Sentinels;
+use self::space_erasure::Plan;
 pub use self::space_erasure::{EngineWrites, SpaceErasure};
-use crate::model::{Content, EpisodeId, PatternId, SpaceName};
-use crate::replica::{Position, State};
+use crate::model::{Content, EpisodeId, SpaceName};
+use crate::replica::State;
 use crate::search::Search;
-use crate::tombstone::{Erased, ErasedHeader, space_of};
-use crate::writer::{Error, ErrorKind, Result, Writer, lock};
+use crate::tombstone::{Erased, space_of};
+use crate::writer::{Error, ErrorKind, ReadMode, Result, Writer, lock};
 
-/// How long reads skip the check after it has failed, for example on a full disk.
+/// How long reads skip the retraction after it has failed, for example on a full disk.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 pub struct Retractor {
     writer: Writer,
     is_read_only: bool,
-    spaces: Mutex<BTreeMap<SpaceName, Arc<Mutex<Watched>>>>,
+    spaces: Mutex<BTreeMap<SpaceName, Arc<Watched>>>,
+    /// By tombstone space.
+    sentinels: Mutex<BTreeMap<SpaceName, Arc<Sentinels>>>,
 }
 
 /// An application's space, its tombstones, or the record of one of its feeds.
 struct Watched {
     space: SpaceName,
-    tombstones: SpaceName,
-    is_read_only: bool,
-    /// The number and the end of the tombstone space when its header was last read.
-    header_read_at: Option<(u16, Position)>,
+    is_main: bool,
+    sentinels: Arc<Sentinels>,
+    /// Held across commits, so a passive read must not lock it.
+    progress: Mutex<Progress>,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// The erasure that has been applied to all recorded writes.
     erasure: Option<SpaceErasure>,
     deletions: Option<Deletions>,
     failed_at: Option<Instant>,
@@ -49,37 +59,48 @@ impl Retractor {
             writer,
             is_read_only,
             spaces: Mutex::default(),
+            sentinels: Mutex::default(),
         }
     }
 
-    /// Prepares a space for a read. A failure is only logged, so that the store stays readable.
-    pub(super) fn before_read(&self, space: &SpaceName) {
+    /// Loads the latest deletions of a space, and retracts them if `mode` allows that. A failure to
+    /// retract is only logged, so that the store stays readable.
+    pub(super) fn before_read(&self, space: &SpaceName, mode: ReadMode) -> Result<()> {
         let Some(watched) = self.watched(space) else {
-            return;
+            return Ok(());
         };
-        let mut watched = lock(&watched);
-        if watched
-            .failed_at
-            .is_some_and(|at| at.elapsed() < RETRY_DELAY)
-        {
-            return;
+        let header = match watched.sentinels.load(&self.writer) {
+            // The read fails too, unless it can be finished while the store closes.
+            Err(error) if error.is_about_a_drop() || error.is_store_closed() => return Ok(()),
+            header => header?,
+        };
+        let has_work = header.has_deletions || header.erased_at().is_some();
+        if !has_work || mode == ReadMode::Passive || self.is_read_only {
+            return Ok(());
         }
 
-        match watched.update(&self.writer) {
-            Ok(()) => watched.failed_at = None,
+        let mut progress = lock(&watched.progress);
+        if matches!(progress.failed_at, Some(at) if at.elapsed() < RETRY_DELAY) {
+            return Ok(());
+        }
+        match progress.update(&watched, &self.writer) {
+            Ok(()) => progress.failed_at = None,
             Err(error) if error.is_about_a_drop() || error.is_store_closed() => {}
             Err(error) => {
-                if watched.failed_at.replace(Instant::now()).is_none() {
+                if progress.failed_at.replace(Instant::now()).is_none() {
                     tracing::warn!(%space, %error, "cannot retract deleted episodes yet");
                 }
             }
         }
+        Ok(())
     }
 
     /// Prepares all spaces for a rewrite of the log, which copies whatever is still stored.
     pub fn before_rewrite(&self) {
         for space in self.writer.spaces() {
-            self.before_read(&space);
+            if let Err(error) = self.before_read(&space, ReadMode::MayWrite) {
+                tracing::warn!(%space, %error, "cannot read the deleted episodes");
+            }
         }
     }
 
@@ -94,37 +115,57 @@ impl Retractor {
         let Some(watched) = self.watched(space) else {
             return self.writer.check_not_dropped(space);
         };
-        let mut watched = lock(&watched);
-        watched.update(&self.writer)?;
-        watched.deletions().delete(episodes, &self.writer, search)
+        let mut progress = lock(&watched.progress);
+        progress.update(&watched, &self.writer)?;
+        progress
+            .deletions(&watched)
+            .delete(episodes, &self.writer, search)
     }
 
-    /// Returns what a read of `space` must not show, or `None` if no episode was deleted.
-    pub(super) fn deleted(&self, space: &SpaceName) -> Option<Arc<Erased>> {
-        let watched = self.watched(space)?;
-        Some(lock(&watched).deletions.as_ref()?.erased())
+    /// Returns what a read of `space` must not show, as of the start of the last read. Returns
+    /// `None` if no episode was deleted.
+    pub fn deleted(&self, space: &SpaceName) -> Option<Arc<Erased>> {
+        self.watched(space)?.sentinels.deleted()
     }
 
-    /// Returns the latest erasure of a whole space, if it has had one.
-    pub fn erasure(&self, space: &SpaceName) -> Result<Option<SpaceErasure>> {
-        let Some(watched) = self.watched(space) else {
+    /// Returns the latest erasure of a whole space, if it has had one. Applies the erasure first,
+    /// if `mode` allows that.
+    pub fn erasure(&self, space: &SpaceName, mode: ReadMode) -> Result<Option<SpaceErasure>> {
+        match self.watched(space) {
+            Some(watched) if mode == ReadMode::MayWrite && !self.is_read_only => {
+                let mut progress = lock(&watched.progress);
+                progress.update(&watched, &self.writer)?;
+                Ok(progress.erasure)
+            }
+            _ => Ok(self.plan_erasure(space)?.map(|plan| plan.erasure)),
+        }
+    }
+
+    /// Whether this node has yet to undo what its feeds wrote without knowing of an erasure of the
+    /// whole space. No redaction can hide those writes.
+    pub fn has_unapplied_erasure(&self, space: &SpaceName) -> Result<bool> {
+        Ok(matches!(self.plan_erasure(space)?, Some(plan) if plan.undoes_writes()))
+    }
+
+    fn plan_erasure(&self, space: &SpaceName) -> Result<Option<Plan>> {
+        let Some(watched) = self.watched(space).filter(|watched| watched.is_main) else {
             return Ok(None);
         };
-        let mut watched = lock(&watched);
-        watched.update(&self.writer)?;
-        Ok(watched.erasure)
+        let time = watched.sentinels.load(&self.writer)?.erased_at();
+        time.map(|time| Plan::new(&self.writer, space, time))
+            .transpose()
     }
 
     /// Records the writes of a feed, so that they are undone if it has missed an erasure.
     pub fn record(&self, space: &SpaceName, writes: EngineWrites) -> Result<()> {
         space_erasure::record(&self.writer, space, writes)?;
         if let Some(watched) = self.watched(space) {
-            lock(&watched).header_read_at = None;
+            lock(&watched.progress).erasure = None;
         }
         Ok(())
     }
 
-    fn watched(&self, space: &SpaceName) -> Option<Arc<Mutex<Watched>>> {
+    fn watched(&self, space: &SpaceName) -> Option<Arc<Watched>> {
         if let Some(watched) = lock(&self.spaces).get(space) {
             return Some(watched.clone());
         }
@@ -135,59 +176,46 @@ impl Retractor {
             Some(target) => space_of(&SpaceName::new(target).ok()?),
             None => space_of(space),
         };
-        let watched = Watched {
+        let watched = Arc::new(Watched {
             space: space.clone(),
-            tombstones,
-            is_read_only: self.is_read_only,
-            header_read_at: None,
-            erasure: None,
-            deletions: None,
-            failed_at: None,
-        };
-        let mut spaces = lock(&self.spaces);
-        let watched = spaces
-            .entry(space.clone())
-            .or_insert(Arc::new(watched.into()));
-        Some(watched.clone())
+            is_main: tombstones == space_of(space),
+            sentinels: lock(&self.sentinels)
+                .entry(tombstones.clone())
+                .or_insert_with(|| Sentinels::new(tombstones).into())
+                .clone(),
+            progress: Mutex::default(),
+        });
+        Some(
+            lock(&self.spaces)
+                .entry(space.clone())
+                .or_insert(watched)
+                .clone(),
+        )
     }
 }
 
-impl Watched {
-    fn update(&mut self, writer: &Writer) -> Result<()> {
-        let Some(view) = writer.space(&self.tombstones) else {
+impl Progress {
+    fn update(&mut self, watched: &Watched, writer: &Writer) -> Result<()> {
+        let header = watched.sentinels.load(writer)?;
+        let time = header.erased_at().filter(|_| watched.is_main);
+        // A cutoff is in the future if this node's clock was the wrong one, and has been corrected.
+        self.erasure
+            .take_if(|erasure| Some(erasure.time) != time || erasure.is_in_future());
+        if let (Some(time), None) = (time, self.erasure) {
+            let plan = Plan::new(writer, &watched.space, time)?;
+            self.erasure = Some(plan.apply(writer, &watched.space)?);
+        }
+
+        if !header.has_deletions {
+            self.deletions = None;
             return Ok(());
-        };
-        if self.header_read_at != Some((view.number, view.end)) {
-            let sentinel =
-                writer.get_readable(&self.tombstones, &PatternId::new(ErasedHeader::ID)?)?;
-            let header = ErasedHeader::read(sentinel.as_ref());
-            if header.has_deletions {
-                self.deletions();
-            } else {
-                self.deletions = None;
-            }
-
-            let is_main = self.tombstones == space_of(&self.space);
-            let time = header.erased_at().filter(|_| is_main && !self.is_read_only);
-            let erasure = time.map(|time| space_erasure::apply(writer, &self.space, time));
-            self.erasure = erasure.transpose()?;
-            self.header_read_at = Some((view.number, view.end));
         }
-        if let Some(erasure) = self.erasure.filter(SpaceErasure::is_in_future) {
-            // This node's own clock was the wrong one, and has been corrected.
-            self.erasure = Some(space_erasure::apply(writer, &self.space, erasure.time)?);
-        }
-
-        match &mut self.deletions {
-            Some(deletions) if self.is_read_only => deletions.read_sentinels(writer),
-            Some(deletions) => deletions.retract(writer),
-            None => Ok(()),
-        }
+        self.deletions(watched).retract(writer)
     }
 
-    fn deletions(&mut self) -> &mut Deletions {
+    fn deletions(&mut self, watched: &Watched) -> &mut Deletions {
         self.deletions
-            .get_or_insert_with(|| Deletions::new(self.space.clone(), self.tombstones.clone()))
+            .get_or_insert_with(|| Deletions::new(watched.space.clone(), watched.sentinels.clone()))
     }
 }
 

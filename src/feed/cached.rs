@@ -15,7 +15,7 @@ use crate::beliefs::{BeliefSummaries, BeliefSummary, Beliefs};
 use crate::model::Pattern;
 use crate::platform::environment;
 use crate::store::{FeedCounters, Observation, Space};
-use crate::writer::{ErrorKind, ErrorReason, Result, lock, milliseconds};
+use crate::writer::{ErrorKind, ErrorReason, Result, lock, milliseconds, unless_dropped};
 
 /// Connects a consolidation engine to a space: stores its reports, and serves the beliefs of all
 /// nodes in the engine's pattern type `P`. `S` holds the engine's statistics about a run.
@@ -50,6 +50,8 @@ use crate::writer::{ErrorKind, ErrorReason, Result, lock, milliseconds};
 /// ```
 pub struct CachedFeed<P, S = ()> {
     feed: Feed,
+    /// The feed through which snapshots are read.
+    reader: Feed,
     convert: Convert<P>,
     is_int8: bool,
     /// Held during a report, so that a retry of an earlier report cannot overtake it.
@@ -104,6 +106,9 @@ struct Cache<P, S> {
     converted: Arc<[P]>,
     /// Whether `unsaved` has changed since `converted` was built.
     is_stale: bool,
+    /// Whether the space has changed since the last attempt to store `unsaved`. That suggests that
+    /// the disk has room again.
+    is_retry_due: bool,
     /// Whether the latest read failed, so that an outage is logged only once.
     is_failing: bool,
     last_observed: Option<SystemTime>,
@@ -115,6 +120,7 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
     /// Wraps `feed`. `convert` turns a belief into the engine's type, or returns `None` to leave it
     /// out, for example because its embedding has other dimensions.
     pub fn new(feed: Feed, convert: fn(&Pattern) -> Option<P>) -> Self {
+        feed.spaces.patterns.store.note_feed();
         Self::converting(feed, Convert::Whole(convert))
     }
 
@@ -125,28 +131,40 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
     /// not know which were removed. A store that has served a feed while it was connected without
     /// peers is not new. Connect the store first.
     pub fn summarizing(feed: Feed, convert: fn(&BeliefSummary) -> Option<P>) -> Self {
-        // The monitor reports the wait from now on. Each snapshot asks again.
-        let _ = feed.spaces.patterns.store.awaits_first_sync();
+        feed.spaces.patterns.store.note_feed();
         Self::converting(feed, Convert::Summary(convert))
+    }
+
+    /// Like [`CachedFeed::summarizing`], but neither this call nor [`CachedFeed::current`] writes.
+    /// The owner must call [`CachedFeed::catch_up`] from time to time.
+    pub(crate) fn passive(feed: Feed, convert: fn(&BeliefSummary) -> Option<P>) -> Self {
+        let mut cached = Self::converting(feed, Convert::Summary(convert));
+        cached.reader.spaces.patterns = cached.feed.spaces.patterns.passive();
+        cached
     }
 
     fn converting(feed: Feed, convert: Convert<P>) -> Self {
         let space = &feed.spaces.patterns;
         // The monitor shows the counters from now on.
         space.store.count(&space.name, |_| {});
-        space.store.note_feed();
+        if matches!(convert, Convert::Summary(_)) {
+            // The monitor reports the wait from now on. Each snapshot asks again.
+            let _ = space.store.awaits_first_sync();
+        }
 
         let cache = Cache {
             stored: Stored::Withheld,
             unsaved: Vec::new(),
             converted: Arc::default(),
             is_stale: false,
+            is_retry_due: false,
             is_failing: false,
             last_observed: None,
             reported_at: None,
             stats: S::default(),
         };
         Self {
+            reader: feed.clone(),
             feed,
             convert,
             is_int8: false,
@@ -185,15 +203,9 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
         } else {
             Vec::new()
         };
-        cache.set_unsaved(unsaved);
+        self.after_attempt(&mut cache, unsaved);
         cache.reported_at = Some(environment::now());
         cache.stats = stats;
-
-        // A failed report may have stored some patterns. Reading them now keeps `snapshot` from
-        // taking them for a sign that writes work again.
-        if !cache.unsaved.is_empty() {
-            self.refresh(&mut cache);
-        }
         result
     }
 
@@ -208,8 +220,20 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
     /// The first call reads the whole space, and the first call after a change converts every
     /// belief. This only waits for a write to retry a failed report after the space has changed.
     pub fn snapshot(&self) -> FeedSnapshot<P, S> {
+        self.retry();
+        self.current()
+    }
+
+    /// Does the writes that passive reads leave undone.
+    pub(crate) fn catch_up(&self) {
+        self.feed.spaces.tombstones.apply_deletions();
+        self.feed.spaces.patterns.apply_deletions();
+        self.retry();
+    }
+
+    /// Like [`CachedFeed::snapshot`], without retrying a report.
+    pub(crate) fn current(&self) -> FeedSnapshot<P, S> {
         let mut cache = lock(&self.cache);
-        self.retry(&mut cache);
         self.refresh(&mut cache);
 
         let updated_at = cache.reported_at.or(cache.last_observed);
@@ -258,19 +282,34 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
         });
     }
 
-    /// Retries a failed report if the space has changed since. That suggests that the disk has room
-    /// again.
-    fn retry(&self, cache: &mut Cache<P, S>) {
-        if cache.unsaved.is_empty() || !self.read().is_ok_and(|new| !new.is(&cache.stored)) {
-            return;
-        }
+    /// Retries a failed report if that is due. Other threads can read during the attempt.
+    fn retry(&self) {
         // A report that is in progress replaces the failed one.
         let Ok(_reporting) = self.reporting.try_lock() else {
             return;
         };
-        if !should_retry(&self.store(cache.unsaved.iter().cloned())) {
-            cache.set_unsaved(Vec::new());
+        let cache = lock(&self.cache);
+        let has_changed = || matches!(self.read(), Ok(new) if !new.is(&cache.stored));
+        if cache.unsaved.is_empty() || !cache.is_retry_due && !has_changed() {
+            return;
         }
+        let mut unsaved = cache.unsaved.clone();
+        drop(cache);
+
+        if !should_retry(&self.store(unsaved.iter().cloned())) {
+            unsaved.clear();
+        }
+        self.after_attempt(&mut lock(&self.cache), unsaved);
+    }
+
+    /// Records what remains `unsaved` after an attempt to store a report.
+    fn after_attempt(&self, cache: &mut Cache<P, S>, unsaved: Vec<Observation>) {
+        cache.set_unsaved(unsaved);
+        // A failed attempt may have stored some patterns, which is no sign that writes work again.
+        if !cache.unsaved.is_empty() {
+            self.refresh(cache);
+        }
+        cache.is_retry_due = false;
     }
 
     /// Rebuilds the converted beliefs if they are out of date.
@@ -290,6 +329,7 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
         }
 
         let stored = current.unwrap_or_else(|_| cache.stored.clone());
+        cache.is_retry_due |= !stored.is(&cache.stored);
         if stored.is(&cache.stored) && !cache.is_stale {
             return;
         }
@@ -324,17 +364,14 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
 
     /// Reads the beliefs, unless this node may not know all removals.
     fn read(&self) -> Result<Stored> {
-        let space = &self.feed.spaces.patterns;
-        let stored = match self.convert {
-            _ if self.feed.awaits_tombstones() == Ok(true) => Ok(Stored::Withheld),
+        let space = &self.reader.spaces.patterns;
+        let read = || match self.convert {
+            _ if !space.exists()? || space.awaits_removals()? => Ok(Stored::Withheld),
             Convert::Whole(_) => space.current_beliefs().map(Stored::Whole),
             Convert::Summary(_) if space.store.awaits_first_sync()? => Ok(Stored::Withheld),
             Convert::Summary(_) => space.summaries().map(Stored::Summaries),
         };
-        if is_dropped(&stored) {
-            return Ok(Stored::Withheld);
-        }
-        stored
+        Ok(unless_dropped(read())?.unwrap_or(Stored::Withheld))
     }
 
     /// Like [`overlay`]. Combines all episodes, but only while a report is unsaved.
@@ -344,7 +381,7 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
         unsaved: Vec<Pattern>,
     ) -> Vec<Arc<BeliefSummary>> {
         if !unsaved.is_empty()
-            && let Ok(beliefs) = self.feed.spaces.patterns.current_beliefs()
+            && let Ok(beliefs) = self.reader.spaces.patterns.current_beliefs()
         {
             let summarize =
                 |whole: &Arc<Pattern>| BeliefSummary::new(&whole.id, vec![whole.clone()], None);
@@ -362,9 +399,14 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
         if unsaved.is_empty() {
             return Ok(Vec::new());
         }
-        let replica = self.feed.spaces.patterns.store.incarnations()?.replica;
+        let store = &self.feed.spaces.patterns.store;
+        // The incarnations are locked while they are being saved.
+        let replica = match store.local() {
+            Some(local) => local.writer.id(),
+            None => store.incarnations()?.replica,
+        };
         let now = milliseconds(environment::now());
-        let unsuppressed = self.feed.unsuppressed(unsaved.to_vec())?;
+        let unsuppressed = self.reader.unsuppressed(unsaved.to_vec())?;
         Ok(unsuppressed
             .into_iter()
             .filter_map(|observation| observation.validate().ok())

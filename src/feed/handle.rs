@@ -5,9 +5,10 @@ use std::sync::{Arc, Mutex};
 
 use super::erasures::ErasureFilter;
 use super::run::{Report, Run, Spaces, State};
+use crate::model::SpaceName;
 use crate::process::Call;
 use crate::store::{Observation, Space, warn_about_dropped_fields};
-use crate::tombstone::{BY_MEANING, space_of};
+use crate::tombstone::{BY_MEANING, Threshold};
 use crate::writer::{Error, ErrorKind, Result, lock, unless_dropped};
 
 /// Accepts the reports of one consolidation engine. Created by [`Space::feed`].
@@ -17,6 +18,8 @@ pub struct Feed {
     state: Arc<Mutex<State>>,
     /// See [`Feed::by_meaning`].
     pub(super) is_by_meaning: bool,
+    /// Stored before a report, unless the space has a default already.
+    default_threshold: Option<Threshold>,
 }
 
 impl Space {
@@ -40,7 +43,9 @@ impl Space {
     /// # }
     /// ```
     pub fn feed(&self, engine: impl AsRef<str>) -> Result<Feed> {
-        Feed::new(self, engine.as_ref())
+        let feed = Feed::new(self, engine.as_ref())?;
+        feed.create_spaces()?;
+        Ok(feed)
     }
 }
 
@@ -54,15 +59,42 @@ impl Feed {
         let store = &space.store;
         let spaces = Spaces {
             patterns: space.clone(),
-            reported: store.space(format!(".feed/{}/{engine}", space.name()))?,
-            tombstones: store.space(space_of(&space.name))?,
+            reported: store.handle_of(SpaceName::new(&format!(".feed/{}/{engine}", space.name()))?),
+            tombstones: space.tombstone_space(),
         };
-        spaces.migrate_legacy_writes()?;
         Ok(Self {
             spaces,
             state: Arc::default(),
             is_by_meaning: false,
+            default_threshold: None,
         })
+    }
+
+    /// Returns a feed by meaning that writes nothing until its first report. The space need not
+    /// exist.
+    pub(crate) fn for_tenant(
+        space: &Space,
+        engine: &str,
+        default_threshold: Option<Threshold>,
+    ) -> Result<Self> {
+        Ok(Self {
+            is_by_meaning: true,
+            default_threshold,
+            ..Self::new(space, engine)?
+        })
+    }
+
+    /// Creates the missing spaces, and migrates what earlier versions have written to them.
+    fn create_spaces(&self) -> Result<()> {
+        let Spaces {
+            patterns,
+            reported,
+            tombstones,
+        } = &self.spaces;
+        for space in [patterns, reported, tombstones] {
+            space.store.space(&space.name)?;
+        }
+        self.spaces.migrate_legacy_writes()
     }
 
     /// Matches reported patterns by embedding instead of by id, for engines whose ids are not
@@ -122,8 +154,11 @@ impl Feed {
     /// fail with [`ErrorKind::Busy`] until a peer has sent its tombstones back.
     pub fn report(&self, observations: impl IntoIterator<Item = Observation>) -> Result<Report> {
         let mut state = lock(&self.state);
+        if state.generation.is_none() {
+            self.create_spaces()?;
+        }
         self.discard_state_of_dropped(&mut state)?;
-        if self.awaits_tombstones()? {
+        if self.spaces.patterns.call(Call::awaits_tombstones)? {
             let message = format!(
                 "space \"{}\" was added again, and accepts no reports until a peer has sent its \
                  removals back; if no peer has them, drop it by force and add it again",
@@ -132,6 +167,12 @@ impl Feed {
             return Err(Error::new(ErrorKind::Busy, message));
         }
 
+        if let Some(threshold) = self.default_threshold {
+            self.spaces
+                .patterns
+                .inspect()
+                .init_threshold(BY_MEANING, threshold)?;
+        }
         self.spaces.patterns.store.note_feed();
         let result = self.report_with(&mut observations.into_iter(), &mut state);
         if result.is_err() {
@@ -139,11 +180,6 @@ impl Feed {
             *state = State::default();
         }
         result
-    }
-
-    /// Whether the space was added again after a drop, and does not know all its removals yet.
-    pub(super) fn awaits_tombstones(&self) -> Result<bool> {
-        self.spaces.patterns.call(Call::awaits_tombstones)
     }
 
     fn report_with(

@@ -34,13 +34,8 @@ impl<'a> Series<'a> {
     pub fn find(patterns: &'a Snapshot, id: &PatternId) -> Self {
         let first = patterns.get(id).map(AsRef::as_ref);
         let mut continuations = Vec::new();
-        let mut later = Part::of(id).later_ids();
-        if let Some(meaning) = first.and_then(Pattern::meaning)
-            && let Some((from, to)) = later.next().zip(later.next_back())
-        {
-            let stored = patterns
-                .range(from..=to)
-                .map(|(_, pattern)| pattern.as_ref());
+        if let Some(meaning) = first.and_then(Pattern::meaning) {
+            let stored = Part::of(id).later_in(patterns).map(AsRef::as_ref);
             continuations.extend(stored.filter(|pattern| pattern.meaning() == Some(meaning)));
         }
         Self {

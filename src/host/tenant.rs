@@ -1,18 +1,19 @@
 //! [`Tenant`]: the reports and beliefs of one space of a host.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use twox_hash::XxHash64;
 
+use super::shared::{Shared, TenantFeed};
 use crate::beliefs::BeliefSummary;
-use crate::feed::{CachedFeed, FeedSnapshot, Report, with_suffix};
-use crate::model::{EpisodeId, PatternId, SpaceName};
-use crate::platform::environment;
+use crate::feed::{CachedFeed, Feed, Report, with_suffix};
+use crate::model::{EpisodeId, PatternId};
+use crate::process::NetworkCall;
 use crate::search::Keywords;
-use crate::store::{BeliefHit, Observation, Space, Store};
+use crate::store::{BeliefHit, Observation, Space};
 use crate::tombstone::TombstoneIndex;
-use crate::writer::{ErrorKind, ErrorReason, Result, lock};
+use crate::writer::{ErrorKind, Result, lock, unless_dropped};
 
 /// The name of the feed. Engram's earlier adapters used it too, so their stores need no new space.
 const ENGINE: &str = "engram";
@@ -23,8 +24,11 @@ const SUFFIX_DIGITS: usize = 8;
 ///
 /// [`report`](Self::report) and [`forget`](Self::forget) wait until their changes are durable. The
 /// other methods read memory, after loading the patterns that have changed since the last call.
-/// They wait for a write only to retry a failed report, or to apply a deletion that has just
-/// arrived. No method waits for a peer.
+/// They write nothing and wait for no commit, unless a large sync is being merged after a local
+/// write, or the index is damaged. No method waits for a peer.
+///
+/// A deleted episode is hidden as soon as its deletion has arrived. After the erasure of its space
+/// on another node, a tenant has no beliefs until a background thread has applied that.
 ///
 /// A tenant that was dropped from this node has no beliefs, and ignores reports and deletions
 /// until it is added again. Clones are cheap.
@@ -32,29 +36,27 @@ const SUFFIX_DIGITS: usize = 8;
 pub struct Tenant(Arc<Inner>);
 
 struct Inner {
-    store: Store,
-    name: SpaceName,
-    quotes_episodes: bool,
-    /// Empty if the space has been dropped ever since the tenant was opened.
-    open: OnceLock<OpenSpace>,
-}
-
-struct OpenSpace {
+    /// A passive handle to a space that may not exist.
     space: Space,
-    feed: CachedFeed<Arc<BeliefSummary>>,
+    feed: TenantFeed,
+    /// Held during a report.
     tombstones: Mutex<TombstoneIndex>,
+    shared: Arc<Shared>,
 }
 
 impl Tenant {
-    pub(super) fn open(store: Store, name: SpaceName, quotes_episodes: bool) -> Result<Self> {
-        let tenant = Self(Arc::new(Inner {
-            store,
-            name,
-            quotes_episodes,
-            open: OnceLock::new(),
+    pub(super) fn open(space: &Space, shared: Arc<Shared>) -> Result<Self> {
+        let feed = Feed::for_tenant(space, ENGINE, shared.default_threshold)?;
+        let feed = Arc::new(CachedFeed::passive(feed, |belief| {
+            is_served(belief).then(|| Arc::new(belief.clone()))
         }));
-        tenant.with_space(|_| Ok(()))?;
-        Ok(tenant)
+        shared.keep_up(feed.clone());
+        Ok(Self(Arc::new(Inner {
+            space: space.passive(),
+            feed,
+            tombstones: Mutex::default(),
+            shared,
+        })))
     }
 
     /// Stores what is new in a consolidation run, which may repeat the engine's entire state.
@@ -68,19 +70,20 @@ impl Tenant {
     /// [`quote_episodes`](crate::ConnectionSettings::quote_episodes) is set.
     ///
     /// Failures are also logged and counted in the metrics. A run that could not be stored is
-    /// [listed from memory and retried](CachedFeed::report).
+    /// [listed from memory and retried](CachedFeed::report), unless the tenant has no space yet.
     pub fn report(
         &self,
         run: impl IntoIterator<Item = Observation, IntoIter: Clone>,
         episode: impl Fn(&str) -> Option<(SystemTime, String)>,
     ) -> Result<Report> {
-        self.with_space(|open| {
+        self.0.shared.write(|| {
             // If the tombstones cannot be read, the report fails too, and counts that.
-            let tombstones = open.space.tombstone_snapshot().unwrap_or_default();
-            let mut index = lock(&open.tombstones);
+            let tombstones = self.0.space.tombstone_snapshot().unwrap_or_default();
+            let mut index = lock(&self.0.tombstones);
             index.rebuild(tombstones);
             let complete = |found| self.complete(found, &episode, &index);
-            open.feed.report(run.into_iter().map(complete), ())
+            let report = self.0.feed.report(run.into_iter().map(complete), ());
+            Ok(unless_dropped(report)?.unwrap_or_default())
         })
     }
 
@@ -90,7 +93,7 @@ impl Tenant {
     /// that were removed. A new store with configured peers has no beliefs until its first sync.
     /// If the store cannot be read, this logs and counts the error, and returns the last result.
     pub fn beliefs(&self) -> Arc<[Arc<BeliefSummary>]> {
-        self.snapshot().map(|all| all.beliefs).unwrap_or_default()
+        self.0.feed.current().beliefs
     }
 
     /// Returns the one of [`beliefs`](Self::beliefs) that has this id, or had it before a merge.
@@ -101,17 +104,14 @@ impl Tenant {
             Some(beliefs[index.ok()?].clone())
         };
         find(id).or_else(|| {
-            let stored = self.read(|open| open.space.summaries()).ok()?;
+            let stored = self.read(Space::summaries).ok()?;
             find(stored.get(id)?.id())
         })
     }
 
-    /// Returns the time of the latest report: see [`FeedSnapshot::updated_at`].
+    /// Returns the time of the latest report: see [`crate::FeedSnapshot::updated_at`].
     pub fn updated_at(&self) -> SystemTime {
-        match self.snapshot() {
-            Some(snapshot) => snapshot.updated_at,
-            None => environment::now(),
-        }
+        self.0.feed.current().updated_at
     }
 
     /// Returns up to `limit` beliefs that match the words of `text`, best first. Without
@@ -121,7 +121,7 @@ impl Tenant {
     /// A failure to read the store is also logged and counted in the metrics.
     pub fn recall_text(&self, text: &str, limit: usize) -> Result<Vec<BeliefHit>> {
         let keywords = Keywords::new(text);
-        let hits = self.read(|open| open.space.query().text(text).limit(limit).beliefs())?;
+        let hits = self.read(|space| space.query().text(text).limit(limit).beliefs())?;
         let is_match =
             |hit: &BeliefHit| is_served(&hit.belief) && !matches_only_id(&keywords, &hit.belief);
         Ok(hits.into_iter().filter(is_match).collect())
@@ -135,18 +135,34 @@ impl Tenant {
         threshold: f32,
         limit: usize,
     ) -> Result<Vec<BeliefHit>> {
-        let mut hits =
-            self.read(|open| open.space.query().vector(vector).limit(limit).beliefs())?;
+        let mut hits = self.read(|space| space.query().vector(vector).limit(limit).beliefs())?;
         hits.retain(|hit| is_served(&hit.belief) && hit.score >= threshold);
         Ok(hits)
     }
 
     /// [Retracts](crate::Maintenance::retract_episodes) deleted episodes from all beliefs, on all
-    /// nodes and **for good.** Returns `false` and logs a warning if the tenant was dropped from
-    /// this node: repeat the call on a node that has it.
+    /// nodes and **for good.** Skips the ids that nothing can cite, such as those above 256 bytes.
+    ///
+    /// Returns `false` and logs a warning if the deletion cannot reach other nodes: **repeat the
+    /// call on a node that has the tenant.** That happens if the tenant was dropped from this node,
+    /// or if this node is in a cluster and does not replicate the tenant. In the second case, the
+    /// deletion still applies here.
     pub fn forget<E: AsRef<str>>(&self, episodes: impl IntoIterator<Item = E>) -> Result<bool> {
-        let Inner { store, name, .. } = &*self.0;
-        store.maintenance().retract_episodes(name, episodes)
+        let Space { store, name, .. } = &self.0.space;
+        let citable = episodes
+            .into_iter()
+            .flat_map(|id| EpisodeId::new(id.as_ref()));
+        self.0.shared.write(|| {
+            if !store.maintenance().retract_episodes(name, citable)? {
+                return Ok(false);
+            }
+
+            let is_local = store.network(&NetworkCall::keeps_local(name.clone()))?;
+            if is_local {
+                tracing::warn!(space = %name, "a deletion stays on this node, which does not replicate the space");
+            }
+            Ok(!is_local)
+        })
     }
 
     /// Adds the times of the episodes, a quote, and the suffix of the id.
@@ -156,7 +172,7 @@ impl Tenant {
         episode: &dyn Fn(&str) -> Option<(SystemTime, String)>,
         tombstones: &TombstoneIndex,
     ) -> Observation {
-        let needs_quote = self.0.quotes_episodes && found.text.is_none();
+        let needs_quote = self.0.shared.quotes_episodes && found.text.is_none();
         let is_deleted =
             |id| matches!(EpisodeId::new(id), Ok(id) if tombstones.erased().contains(&id));
         let mut quote = None;
@@ -190,44 +206,23 @@ impl Tenant {
         found
     }
 
-    fn snapshot(&self) -> Option<FeedSnapshot<Arc<BeliefSummary>>> {
-        self.read(|open| Ok(Some(open.feed.snapshot()))).ok()?
-    }
-
-    /// Like [`Tenant::with_space`], and logs and counts a failure of the store.
-    fn read<T: Default>(&self, read: impl FnOnce(&OpenSpace) -> Result<T>) -> Result<T> {
-        let result = self.with_space(read);
+    /// Runs `read`, and logs and counts a failure of the store. Returns the default value if the
+    /// space is missing or dropped.
+    fn read<T: Default>(&self, read: impl FnOnce(&Space) -> Result<T>) -> Result<T> {
+        let space = &self.0.space;
+        let result = match space.exists() {
+            Ok(true) => unless_dropped(read(space)),
+            missing => missing.map(|_| None),
+        };
         if let Err(error) = &result
             && error.kind() != ErrorKind::Invalid
         {
-            let Inner { store, name, .. } = &*self.0;
-            tracing::error!(space = %name, %error, "cannot read the beliefs");
-            store.count(name, |counters| counters.read_failures += 1);
+            tracing::error!(space = %space.name, %error, "cannot read the beliefs");
+            space
+                .store
+                .count(&space.name, |counters| counters.read_failures += 1);
         }
-        result
-    }
-
-    /// Runs `call`, or returns the default value if the space was dropped.
-    fn with_space<T: Default>(&self, call: impl FnOnce(&OpenSpace) -> Result<T>) -> Result<T> {
-        match self.open_space().and_then(call) {
-            Err(error) if error.reason() == Some(ErrorReason::SpaceDropped) => Ok(T::default()),
-            result => result,
-        }
-    }
-
-    fn open_space(&self) -> Result<&OpenSpace> {
-        if let Some(open) = self.0.open.get() {
-            return Ok(open);
-        }
-        let space = self.0.store.space(&self.0.name)?;
-        let feed = CachedFeed::summarizing(space.feed(ENGINE)?.by_meaning()?, |belief| {
-            is_served(belief).then(|| Arc::new(belief.clone()))
-        });
-        Ok(self.0.open.get_or_init(|| OpenSpace {
-            space,
-            feed,
-            tombstones: Mutex::default(),
-        }))
+        Ok(result?.unwrap_or_default())
     }
 }
 

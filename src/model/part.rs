@@ -4,6 +4,8 @@
 //! `continued-DIGEST-NUMBER`, with the digest of the first pattern's id. Nodes that continue a
 //! pattern concurrently therefore write to the same continuation.
 
+use std::collections::BTreeMap;
+
 use super::codec::digest;
 use super::ids::{Digest, PatternId};
 
@@ -41,6 +43,13 @@ impl Part {
     pub fn later_ids(self) -> impl DoubleEndedIterator<Item = PatternId> {
         let numbers = (self.number..u16::MAX).map(|previous| previous + 1);
         numbers.map(move |number| Self { number, ..self }.continuation_id())
+    }
+
+    /// Iterates over the values of `patterns` that belong to continuations after this part.
+    pub fn later_in<T>(self, patterns: &BTreeMap<PatternId, T>) -> impl Iterator<Item = &T> {
+        let mut later = self.later_ids();
+        let bounds = later.next().zip(later.next_back()).into_iter();
+        bounds.flat_map(|(from, to)| patterns.range(from..=to).map(|(_, pattern)| pattern))
     }
 
     fn continuation_id(self) -> PatternId {

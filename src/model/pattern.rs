@@ -86,6 +86,9 @@ pub(crate) struct Sources {
     /// Each index into `text` followed by `other_texts`, with a replica that has written that text.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     text_authors: Vec<(usize, ReplicaId)>,
+    /// Whether the read has left out deleted episodes or quotes that are still stored.
+    #[serde(skip)]
+    pub is_redacted: bool,
 }
 
 impl Sources {
@@ -205,6 +208,7 @@ impl Pattern {
                 manual_episodes,
                 dissenters: dissenters(&text_authors),
                 text_authors,
+                is_redacted: false,
             }),
             episodes: entries.into_episodes(),
         })
@@ -277,6 +281,7 @@ impl Pattern {
                 manual_episodes: None,
                 dissenters: self.sources.dissenters.clone(),
                 text_authors: self.sources.text_authors.clone(),
+                is_redacted: self.sources.is_redacted,
             }),
             ..*self
         }

@@ -10,10 +10,9 @@ use super::reading::{FeedReading, Reading};
 use crate::model::Key;
 use crate::platform::free_space;
 use crate::process::{Call, NetworkCall, QuickStatus};
-use crate::writer::Result;
+use crate::writer::{Result, unless_dropped};
 use crate::{
-    BeliefSummaries, Cursor, ErrorKind, ErrorReason, Overlaps, Space, SpaceName, SpacePlacement,
-    SpaceStatus, Store,
+    BeliefSummaries, Cursor, ErrorKind, Overlaps, Space, SpaceName, SpacePlacement, Store,
 };
 
 /// The number of recent changes shown in the web UI. Also limits how many changes a poll reads,
@@ -24,16 +23,43 @@ pub const RECENT_CHANGES: usize = 12;
 const RECOUNT_FACTOR: u32 = 100;
 /// Limits that reuse, because a count may also have waited for the disk.
 const RECOUNT_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// A reading counts beliefs for this long, and the next one goes on with the other spaces. Loading
+/// many spaces must not make the store look unresponsive.
+const COUNT_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Polls a store, tracking its position in each space's change stream.
 pub struct Reader {
     store: Store,
     /// The change cursor of each space. `None` before the first reading.
     cursors: Option<BTreeMap<SpaceName, Cursor>>,
-    /// The overlaps of each space with a cached feed, and the beliefs that they were counted in.
-    overlaps: BTreeMap<SpaceName, (Weak<BeliefSummaries>, Overlaps)>,
+    pub lists_changes: bool,
+    /// For each space with a cached feed.
+    counts: BTreeMap<SpaceName, BeliefCounts>,
     unfinished_erasures: Option<usize>,
     recount_erasures_at: Instant,
+}
+
+#[derive(Default)]
+struct BeliefCounts {
+    beliefs: usize,
+    overlaps: Overlaps,
+    counted_in: Weak<BeliefSummaries>,
+    checked_at: Option<Instant>,
+}
+
+impl BeliefCounts {
+    fn update(&mut self, space: &Space) -> Result<()> {
+        // Counting visits every pattern, so do it only after a change.
+        let beliefs = space.summaries()?;
+        let current = Arc::downgrade(&beliefs);
+        if !self.counted_in.ptr_eq(&current) {
+            self.beliefs = beliefs.len();
+            self.overlaps = space.inspect().overlaps()?;
+            self.counted_in = current;
+        }
+        self.checked_at = Some(Instant::now());
+        Ok(())
+    }
 }
 
 impl Reader {
@@ -41,7 +67,8 @@ impl Reader {
         Self {
             store,
             cursors: None,
-            overlaps: BTreeMap::new(),
+            lists_changes: true,
+            counts: BTreeMap::new(),
             unfinished_erasures: None,
             recount_erasures_at: Instant::now(),
         }
@@ -66,21 +93,16 @@ impl Reader {
             .as_ref()
             .and_then(|folder| free_space(folder).ok());
 
-        let mut changes = Vec::new();
-        let mut cursors = BTreeMap::new();
-        let mut feeds = Vec::new();
         // Skip local-only and internal spaces (names that start with a dot), such as feed state.
-        for SpaceStatus { name, .. } in status.spaces.iter().filter(|space| !space.name.is_local())
-        {
-            let cursor = match self.read_space(name, &mut changes, &mut feeds) {
-                // The space was dropped after the status was read.
-                Err(error) if error.reason() == Some(ErrorReason::SpaceDropped) => continue,
-                cursor => cursor?,
-            };
-            cursors.insert(name.clone(), cursor);
-        }
+        let names = status.spaces.iter().map(|space| &space.name);
+        let names: Vec<_> = names.filter(|name| !name.is_local()).collect();
+        let changes = if self.lists_changes {
+            self.read_all_changes(&names)?
+        } else {
+            Vec::new()
+        };
+        let feeds = self.read_feeds()?;
 
-        self.cursors = Some(cursors);
         Ok(Reading {
             is_connected,
             settings_problem,
@@ -91,6 +113,7 @@ impl Reader {
             peers,
             configured_peers,
             placements,
+            stranded: if_available(self.store.network(&NetworkCall::stranded_spaces()))?,
             feeds,
             free_bytes,
             commit_latencies,
@@ -112,28 +135,39 @@ impl Reader {
         self.unfinished_erasures
     }
 
-    /// Returns `None` for a space without a cached feed, whose beliefs may not be in memory.
-    fn read_feed(&mut self, name: &SpaceName, space: &Space) -> Result<Option<FeedReading>> {
-        let Some(counters) = self.store.feed_counters(name) else {
-            return Ok(None);
-        };
+    /// Reads the spaces that have a cached feed. The beliefs of the others may not be in memory.
+    fn read_feeds(&mut self) -> Result<Vec<FeedReading>> {
+        let mut all = Vec::from_iter(self.store.all_feed_counters());
+        all.retain(|(name, _)| !name.is_local());
+        all.sort_by_cached_key(|(name, _)| self.counts.get(name)?.checked_at);
 
-        // Counting visits every pattern, so do it only after a change.
-        let beliefs = space.summaries()?;
-        let current = Arc::downgrade(&beliefs);
-        let (counted_in, overlaps) = self.overlaps.entry(name.clone()).or_default();
-        if !counted_in.ptr_eq(&current) {
-            *overlaps = space.inspect().overlaps()?;
-            *counted_in = current;
+        let start = Instant::now();
+        let mut feeds = Vec::new();
+        for (name, counters) in all {
+            let space = self.store.handle_of(name.clone()).passive();
+            let counts = self.counts.entry(name.clone()).or_default();
+            let mut read = || {
+                // A new tenant has counters before it has a space.
+                if !space.exists()? {
+                    return self.store.check_not_dropping(&name).map(|()| false);
+                }
+                if start.elapsed() < COUNT_TIME_MAX {
+                    counts.update(&space)?;
+                }
+                space.call(Call::awaits_tombstones)
+            };
+            if let Some(awaits_tombstones) = unless_dropped(read())? {
+                feeds.push(FeedReading {
+                    space: name,
+                    counters,
+                    beliefs: counts.beliefs,
+                    awaits_tombstones,
+                    overlaps: counts.overlaps,
+                });
+            }
         }
-
-        Ok(Some(FeedReading {
-            space: name.clone(),
-            counters,
-            beliefs: beliefs.len(),
-            awaits_tombstones: space.call(Call::awaits_tombstones)?,
-            overlaps: *overlaps,
-        }))
+        feeds.sort_by(|a, b| a.space.cmp(&b.space));
+        Ok(feeds)
     }
 
     fn read_placements(&self) -> Result<BTreeMap<SpaceName, SpacePlacement>> {
@@ -142,21 +176,21 @@ impl Reader {
         Ok(placements.into_iter().map(entry).collect())
     }
 
-    /// Appends a space's changes since the previous reading and its feed metrics, and returns its
-    /// cursor.
-    fn read_space(
-        &mut self,
-        name: &SpaceName,
-        changes: &mut Vec<Value>,
-        feeds: &mut Vec<FeedReading>,
-    ) -> Result<Cursor> {
-        let space = self.store.existing_space(name)?;
-        feeds.extend(self.read_feed(name, &space)?);
-        match &self.cursors {
-            None => space.cursor(),
-            // A new space has no cursor, so all its patterns count as changes.
-            Some(previous) => read_changes(&space, previous.get(name).copied(), changes),
+    /// Returns the changes since the previous reading.
+    fn read_all_changes(&mut self, names: &[&SpaceName]) -> Result<Vec<Value>> {
+        let mut changes = Vec::new();
+        let mut cursors = BTreeMap::new();
+        for &name in names {
+            let space = self.store.handle_of(name.clone());
+            let cursor = match &self.cursors {
+                None => space.cursor(),
+                // A new space has no cursor, so all its patterns count as changes.
+                Some(previous) => read_changes(&space, previous.get(name).copied(), &mut changes),
+            };
+            cursors.extend(unless_dropped(cursor)?.map(|cursor| (space.name, cursor)));
         }
+        self.cursors = Some(cursors);
+        Ok(changes)
     }
 }
 

@@ -27,6 +27,8 @@ pub struct Reading {
     pub configured_peers: Vec<ConfiguredPeer>,
     /// Empty if the store is not connected, or is open in a process of an older version.
     pub placements: BTreeMap<SpaceName, SpacePlacement>,
+    /// The spaces that should replicate and do not, each with the limit that prevents it.
+    pub stranded: BTreeMap<SpaceName, Option<String>>,
     pub feeds: Vec<FeedReading>,
     /// `None` for a store in memory, or if the file system does not tell.
     pub free_bytes: Option<u64>,

@@ -53,6 +53,13 @@ pub struct ConnectionSettings {
     /// Off by default. Turning it off keeps the quotes that are already stored.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub quote_episodes: bool,
+    /// The default [belief threshold](crate::Inspector::set_belief_threshold) of a host's tenants,
+    /// from 0.5 to 0.99. A tenant's own setting always wins.
+    ///
+    /// A tenant without a default stores this one before its next report, for all nodes, and keeps
+    /// it if this value changes later. Of concurrent defaults, the highest wins.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub belief_threshold: Option<f64>,
 }
 
 impl ConnectionSettings {

@@ -4,8 +4,9 @@
 //! inputs. The one exception is saving the network's own small files.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Weak;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use libp2p::Multiaddr;
@@ -39,6 +40,9 @@ pub struct Resources {
     pub writer: Writer,
     pub files: Files,
     pub settings: Settings,
+    /// See [`State::awaits_first_sync`]. Reads of beliefs need it while the driver is saving a
+    /// file, so it is published on each tick and before each reply.
+    pub awaits_first_sync: Arc<AtomicBool>,
 }
 
 /// Runs the network until `requests` closes, and restarts it whenever this node separates from a
@@ -119,6 +123,7 @@ struct Driver {
     /// The id of this node's replica name, while a clone has it.
     yielded_name: Option<ReplicaId>,
     restart: Option<Restart>,
+    awaits_first_sync: Arc<AtomicBool>,
 }
 
 impl Driver {
@@ -179,6 +184,7 @@ impl Driver {
             next_call: 0,
             yielded_name: named.filter(|replica| *replica != writer.id()),
             restart: None,
+            awaits_first_sync: resources.awaits_first_sync.clone(),
         };
         driver.perform_all(outputs);
 
@@ -187,6 +193,7 @@ impl Driver {
             .listen(settings, ports, &driver.state)
             .await?;
         driver.handle_all(inputs);
+        driver.publish_first_sync();
         Ok(driver)
     }
 
@@ -215,6 +222,7 @@ impl Driver {
                     log_filter.update();
                     self.update_traffic();
                     self.handle_all([Input::Tick]);
+                    self.publish_first_sync();
                     if let Some(name) = self.yielded_name && self.state.is_released(name, now()) {
                         self.restart = Some(Restart::RetakeName(name));
                     }
@@ -226,6 +234,11 @@ impl Driver {
         self.perform_all(outputs);
         self.transport.disconnect_all().await;
         self.restart
+    }
+
+    fn publish_first_sync(&mut self) {
+        let is_awaited = self.state.awaits_first_sync(now());
+        self.awaits_first_sync.store(is_awaited, Ordering::Release);
     }
 
     fn update_traffic(&mut self) {
@@ -276,6 +289,7 @@ impl Driver {
                 Some(Input::Saved(Some(call), result))
             }
             Output::Reply(call, result) => {
+                self.publish_first_sync();
                 if let Some(reply) = self.replies.remove(&call) {
                     let _ = reply.send(result.map(|response| encode_response(&response)));
                 }
@@ -287,6 +301,7 @@ impl Driver {
     fn on_request(&mut self, request: Request, reply: Reply) {
         self.update_spaces();
         self.update_traffic();
+        self.publish_first_sync();
         match request {
             Request::Query(query) => {
                 let _ = reply.send(self.answer(query));
@@ -328,7 +343,7 @@ impl Driver {
         self.handle_all([Input::Command(call, command)]);
     }
 
-    fn answer(&mut self, query: Query) -> Result<Vec<u8>> {
+    fn answer(&self, query: Query) -> Result<Vec<u8>> {
         let state = &self.state;
         match query {
             Query::PeerId => encoded(&state.id().to_string()),
@@ -341,7 +356,8 @@ impl Driver {
             Query::Peers => encoded(&state.peers(now())),
             Query::ConfiguredPeers => encoded(&state.configured_peers(now())),
             Query::ReplacedPeers => encoded(&state.replaced_peers()),
-            Query::AwaitsFirstSync => encoded(&self.state.awaits_first_sync(now())),
+            Query::StrandedSpaces => encoded(&state.stranded_spaces(now())),
+            Query::KeepsLocal(space) => encoded(&state.keeps_local(&space, now())),
             Query::FindPeer(text) => encoded(&state.find_peer(&text)?),
             Query::Admission => encoded(&state.rules().admission),
             Query::Decisions => {

@@ -3,8 +3,9 @@
 //! A node that has left its cluster runs an offline driver, which answers calls but has no port.
 
 use std::slice;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Mutex, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -40,6 +41,7 @@ pub struct Handle {
     writer: Writer,
     files: Files,
     settings: Settings,
+    awaits_first_sync: Arc<AtomicBool>,
 }
 
 /// The thread that runs a driver. The default value is a stopped one.
@@ -65,6 +67,7 @@ impl Handle {
             writer,
             files,
             settings,
+            awaits_first_sync: Arc::default(),
         };
         *lock(&handle.driver) = handle.spawn(handle.settings.is_offline)?;
         Ok(handle)
@@ -83,6 +86,7 @@ impl Handle {
             store: self.store.clone(),
             writer: self.writer.clone(),
             files: self.files.clone(),
+            awaits_first_sync: self.awaits_first_sync.clone(),
             settings: Settings {
                 peers,
                 is_offline,
@@ -174,7 +178,11 @@ impl Handle {
             NetworkCall::Peers => query(Query::Peers),
             NetworkCall::ConfiguredPeers => query(Query::ConfiguredPeers),
             NetworkCall::ReplacedPeers => query(Query::ReplacedPeers),
-            NetworkCall::AwaitsFirstSync => query(Query::AwaitsFirstSync),
+            NetworkCall::AwaitsFirstSync => {
+                Ok(encode(&self.awaits_first_sync.load(Ordering::Acquire)))
+            }
+            NetworkCall::StrandedSpaces => query(Query::StrandedSpaces),
+            NetworkCall::KeepsLocal(space) => query(Query::KeepsLocal(space)),
             NetworkCall::Decisions => query(Query::Decisions),
             NetworkCall::Admission => query(Query::Admission),
             NetworkCall::FindPeer(text) => match parse_peer(&text) {

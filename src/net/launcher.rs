@@ -8,7 +8,7 @@ use super::error::cannot_start;
 use super::handle::Handle;
 use super::persist::Files;
 use super::settings::Settings;
-use crate::model::SpaceName;
+use crate::model::{Channel, SpaceName};
 use crate::process::{Local, PreparedNetwork};
 use crate::writer::{Error, ErrorReason, Result, lock};
 
@@ -91,6 +91,13 @@ impl PreparedNetwork for Launcher {
 
     fn spaces(&self) -> Option<&[SpaceName]> {
         self.settings.spaces.as_deref()
+    }
+
+    fn selects(&self, space: &SpaceName) -> Result<bool> {
+        Ok(self
+            .files
+            .read_spaces()?
+            .selects(space, Channel::Peers, self.spaces()))
     }
 
     fn has_peers(&self) -> bool {

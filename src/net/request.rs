@@ -5,6 +5,7 @@ use std::sync::mpsc::SyncSender;
 use libp2p::{Multiaddr, PeerId};
 
 use super::proto::Command;
+use crate::model::SpaceName;
 use crate::writer::Result;
 
 /// Receives the encoded response. The caller may have stopped waiting for it.
@@ -37,7 +38,8 @@ pub enum Query {
     Peers,
     ConfiguredPeers,
     ReplacedPeers,
-    AwaitsFirstSync,
+    StrandedSpaces,
+    KeepsLocal(SpaceName),
     FindPeer(String),
     Decisions,
     Admission,

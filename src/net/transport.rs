@@ -417,6 +417,12 @@ impl Transport {
                 self.gossip
                     .receive(gossipsub, propagation_source, &message_id, message, state)
             }
+            BehaviourEvent::Gossip(gossipsub::Event::Subscribed { peer_id, topic, .. }) => {
+                self.gossip.on_subscription(peer_id, &topic, true)
+            }
+            BehaviourEvent::Gossip(gossipsub::Event::Unsubscribed { peer_id, topic }) => {
+                self.gossip.on_subscription(peer_id, &topic, false)
+            }
             BehaviourEvent::Gossip(gossipsub::Event::GossipsubNotSupported { peer_id }) => {
                 Some(Input::GossipUnsupported(peer_id))
             }

@@ -49,6 +49,17 @@ pub trait Environment: Send + Sync {
     fn before_log_change(&self, _bytes: usize) -> io::Result<()> {
         Ok(())
     }
+
+    /// Runs before a file or directory is synced, other than by sled.
+    fn before_sync(&self) {}
+
+    /// Runs before this thread queues a job for the writer thread.
+    fn before_job(&self) {}
+
+    /// Whether a host does its background work.
+    fn allows_upkeep(&self) -> bool {
+        true
+    }
 }
 
 thread_local! {
@@ -104,4 +115,24 @@ pub(crate) fn before_log_change(bytes: usize) -> io::Result<()> {
         Some(environment) => environment.before_log_change(bytes),
         None => Ok(()),
     }
+}
+
+/// See [`Environment::before_sync`].
+pub(crate) fn before_sync() {
+    if let Some(environment) = current() {
+        environment.before_sync();
+    }
+}
+
+/// See [`Environment::before_job`].
+pub(crate) fn before_job() {
+    if let Some(environment) = current() {
+        environment.before_job();
+    }
+}
+
+/// See [`Environment::allows_upkeep`].
+#[cfg(feature = "net")]
+pub(crate) fn allows_upkeep() -> bool {
+    current().is_none_or(|environment| environment.allows_upkeep())
 }

@@ -28,7 +28,7 @@ use crate::model::SpaceName;
 use crate::platform::Stream;
 use crate::replica::{Client, Outcome, Replica, Storage, pull_with};
 use crate::storage::SledIndex;
-use crate::writer::{Erasure, Error, ErrorKind, Result, lock};
+use crate::writer::{Erasure, Error, ErrorKind, ReadMode, Result, lock};
 
 /// How often the process that has the store open checks whether a server is waiting for it.
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -423,7 +423,9 @@ struct Session<'a> {
 impl Session<'_> {
     fn call(&mut self, call: &Call) -> Result<Reply> {
         match self.backend {
-            Backend::Local { local, .. } => dispatch(local, &mut self.pull, call.clone()),
+            Backend::Local { local, .. } => {
+                dispatch(local, &mut self.pull, ReadMode::MayWrite, call.clone())
+            }
             Backend::Remote(remote) if call.is_write() => {
                 with_format_warning(remote.folder(), || remote.call(&mut self.stream, call))
                     .map(Reply::Encoded)

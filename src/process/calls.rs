@@ -29,7 +29,7 @@ use crate::replica::{BatchOutcome, Client, Next, Position, Response, State, Vers
 use crate::search::{SearchHit, Selection};
 use crate::writer::{
     Changes, Cursor, Damage, DumpChanges, DumpEnd, DumpStart, Latencies, Page, PastChange,
-    Reported, Result, SpaceReplica, Writes,
+    ReadMode, Reported, Result, SpaceReplica, Writes,
 };
 
 /// See [`Call::Version`].
@@ -42,6 +42,18 @@ pub struct Request<T> {
 }
 
 impl<T: DeserializeOwned> Request<T> {
+    /// Executes this request as a [passive](ReadMode::Passive) read.
+    pub fn read_passively(&self, local: &Local) -> Result<T> {
+        debug_assert!(self.call.effect() == Read);
+        let call = self.call.clone();
+        self.result(dispatch(
+            local,
+            &mut Client::default(),
+            ReadMode::Passive,
+            call,
+        )?)
+    }
+
     /// Extracts the result from the reply to this request.
     pub(super) fn result(&self, reply: Reply) -> Result<T> {
         match reply {
@@ -70,7 +82,7 @@ impl Call {
 ///
 /// `shows` is a variant or a constructor of [`Shows`], and decides about deleted episodes.
 macro_rules! calls {
-    (|$local:ident, $writer:ident, $search:ident, $client:ident| $(
+    (|$local:ident, $writer:ident, $search:ident, $client:ident, $mode:ident| $(
         $(#[$meta:meta])* $new:ident = $name:ident $(($($field:ident: $type:ty),*))?
             -> $result:ty, $effect:expr, $timeout:expr, $encode:ident,
             $shows:ident $(($shown:ident))? => $run:expr;
@@ -110,7 +122,7 @@ macro_rules! calls {
         }
 
         /// Executes a call. `client` is the state of the pull in progress on this connection.
-        pub fn dispatch($local: &Local, $client: &mut Client, call: Call) -> Result<Reply> {
+        pub fn dispatch($local: &Local, $client: &mut Client, $mode: ReadMode, call: Call) -> Result<Reply> {
             if call.is_write() {
                 $local.check_writable()?;
             }
@@ -118,7 +130,7 @@ macro_rules! calls {
             Ok(match call {
                 $(Call::$name $(($($field),*))? => {
                     let shows: Shows<$result> = Shows::$shows $((&$shown))?;
-                    Reply::$name(shows.read(&$local.retractor, || Ok($run))?)
+                    Reply::$name(shows.read(&$local.retractor, $mode, || Ok($run))?)
                 })*
                 Call::Network(call) => Reply::Encoded($local.call_network(call)?),
             })
@@ -127,7 +139,7 @@ macro_rules! calls {
 }
 
 calls! {
-    |local, writer, search, client|
+    |local, writer, search, client, mode|
     spaces = Spaces -> Vec<SpaceName>, Read, SHORT, encode, Nothing => local.spaces();
     create_space = CreateSpace(space: SpaceName) -> (), Control, SHORT, encode, Nothing
         => local.create_space(&space)?;
@@ -288,7 +300,7 @@ calls! {
         => writer.force_drop(space)?;
     /// Returns whether a space that was added again is still missing its earlier tombstones.
     awaits_tombstones = AwaitsTombstones(space: SpaceName) -> bool, Read, SHORT, encode, Nothing
-        => writer.awaits_tombstones(space)?;
+        => writer.awaits_tombstones(space, mode)?;
     /// Returns the ids of the patterns that may be selected, unless those are many.
     candidates = Candidates(space: SpaceName, among: Selection)
         -> Option<Vec<PatternId>>, Read, LONG, encode, ids(space)
@@ -316,7 +328,7 @@ calls! {
     /// Returns the latest erasure of a whole space.
     space_erasure = SpaceErasure(space: SpaceName)
         -> Option<SpaceErasure>, Read, LONG, encode, Nothing
-        => local.retractor.erasure(&space)?;
+        => local.retractor.erasure(&space, mode)?;
     /// Records the actors of a feed, whose writes a missed erasure must undo.
     record_writes = RecordWrites(space: SpaceName, writes: EngineWrites)
         -> (), Write, LONG, encode, Nothing
@@ -390,7 +402,7 @@ mod tests {
             .write(&space, vec![observation.into_change().unwrap()])
             .unwrap();
         let call = Call::Get(space, PatternId::new("p").unwrap());
-        let reply = dispatch(&local, &mut Client::default(), call)
+        let reply = dispatch(&local, &mut Client::default(), ReadMode::MayWrite, call)
             .unwrap()
             .into_bytes();
         let old = decode::<Option<Old>>(&reply).unwrap().unwrap();

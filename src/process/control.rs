@@ -27,7 +27,7 @@ use super::response::Response;
 use crate::model::codec::encode;
 use crate::platform::{self, FileInfo, Listener, Stream, environment};
 use crate::replica::Client;
-use crate::writer::{Error, ErrorKind, ErrorReason, Result, lock};
+use crate::writer::{Error, ErrorKind, ErrorReason, ReadMode, Result, lock};
 
 pub const SOCKET: &str = "control.sock";
 /// The longest message, in bytes.
@@ -216,7 +216,7 @@ fn serve(mut stream: Stream, number: u64, store: &Weak<Local>, connections: &Con
             connection.is_watching = is_watching;
         });
         let reply = call
-            .and_then(|call| dispatch(&local, &mut pull, call))
+            .and_then(|call| dispatch(&local, &mut pull, ReadMode::MayWrite, call))
             .map(Reply::into_bytes);
         drop(local);
         if respond(&mut stream, reply).is_err() || store.strong_count() == 0 {

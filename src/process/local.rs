@@ -16,14 +16,10 @@ use super::status::{Incarnations, QuickStatus, SpaceStatus, Status};
 use crate::deletion::{Eraser, RecentTombstones, Retractor};
 use crate::directory::{StoreDir, read_only, replace_file};
 use crate::keys::{FamilyKey, Keyring, NETWORK_KEY, SharedKey};
-use crate::model::{Digest, ReplicaId, SpaceName};
-use crate::replica;
+use crate::model::{ReplicaId, SpaceName};
 use crate::search::Search;
 use crate::storage::{Files, LogDirectory, MemoryIndex, TemporaryFiles};
-use crate::writer::{
-    Erasure, Error, ErrorKind, Identity, IndexSource, Own, Result, SpaceReplica, Writer, lock,
-    unless_dropped,
-};
+use crate::writer::{Erasure, Error, ErrorKind, Identity, IndexSource, Own, Result, Writer, lock};
 
 /// The settings of a network that starts with the first invitation or join, if not before.
 pub trait PreparedNetwork: Send + Sync {
@@ -31,6 +27,8 @@ pub trait PreparedNetwork: Send + Sync {
     fn start(&self, local: &Local) -> Result<()>;
     /// The spaces that the network will replicate, or `None` for all.
     fn spaces(&self) -> Option<&[SpaceName]>;
+    /// Whether the network will replicate `space`, by its settings and the saved placement.
+    fn selects(&self, space: &SpaceName) -> Result<bool>;
     /// Whether the settings name any peers.
     fn has_peers(&self) -> bool;
     /// Whether the settings name peers, with none of which the store has ever synced.
@@ -320,30 +318,22 @@ impl Local {
     }
 
     pub fn status(&self) -> Result<Status> {
-        let with_roots = self.status_with(|replica| replica.root().map(Some))?;
-        Ok(with_roots.status)
+        self.quick_status()?
+            .with_roots(|space| self.writer.totals(space))
     }
 
+    /// Reads all spaces in one job, because each job can wait for a commit.
     pub fn quick_status(&self) -> Result<QuickStatus> {
-        self.status_with(|replica| Ok(replica.known_root()))
-    }
-
-    fn status_with(
-        &self,
-        root_of: fn(&SpaceReplica) -> Result<Option<Digest>, replica::Error>,
-    ) -> Result<QuickStatus> {
         self.writer.commits()?;
-        let mut unknown_roots = BTreeSet::new();
-        let mut spaces = Vec::new();
         let mut names = BTreeSet::from_iter(self.spaces());
         names.extend(self.writer.spaces_with_losses());
-        for name in names {
-            let space = name.clone();
-            let status = self.writer.inspect(&name, move |replica| {
+        let all = self
+            .writer
+            .inspect_each(Vec::from_iter(names), |name, replica| {
                 let counters = replica.versions().iter().map(|dot| dot.counter);
-                let root = root_of(replica)?;
+                let root = replica.known_root();
                 let status = SpaceStatus {
-                    name: space.clone(),
+                    name: name.clone(),
                     patterns: replica.len() - usize::from(replica.has_damaged_log()),
                     root: root.unwrap_or_default(),
                     events: counters.fold(0, u64::saturating_add),
@@ -351,14 +341,10 @@ impl Local {
                     forks: replica.forks().len(),
                 };
                 Ok((status, root))
-            });
-            if let Some((status, root)) = unless_dropped(status)? {
-                spaces.push(status);
-                if root.is_none() {
-                    unknown_roots.insert(name);
-                }
-            }
-        }
+            })?;
+        let without_root = all.iter().filter(|(_, root)| root.is_none());
+        let unknown_roots = without_root.map(|(space, _)| space.name.clone()).collect();
+        let spaces = all.into_iter().map(|(space, _)| space).collect();
 
         let status = Status {
             replica: self.writer.id().to_string(),
@@ -491,6 +477,10 @@ impl Local {
                 _ if call.enters_cluster() => prepared.start(self)?,
                 NetworkCall::AwaitsFirstSync => {
                     return Ok(crate::model::codec::encode(&prepared.awaits_first_sync()?));
+                }
+                NetworkCall::KeepsLocal(space) => {
+                    let is_local = prepared.has_peers() && !prepared.selects(&space)?;
+                    return Ok(crate::model::codec::encode(&is_local));
                 }
                 NetworkCall::SpaceFilter => {
                     return Ok(crate::model::codec::encode(&prepared.spaces()));

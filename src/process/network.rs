@@ -100,6 +100,11 @@ network_calls! {
     replaced_peers = ReplacedPeers -> Vec<ReplacedPeer>, Read, SHORT;
     /// Lets a key file bring in this key, and returns whether a running node has switched to it.
     accept_key = AcceptKey(key: [u8; 32]) -> bool, Control, SHORT;
+    /// Lists the spaces that should replicate and do not, each with the limit that prevents it.
+    /// Without one, a node has yet to create the space.
+    stranded_spaces = StrandedSpaces -> BTreeMap<SpaceName, Option<String>>, Read, SHORT;
+    /// Whether this node knows of other nodes, but does not replicate the space.
+    keeps_local = KeepsLocal(space: SpaceName) -> bool, Read, SHORT;
 }
 
 impl NetworkCall {

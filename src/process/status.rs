@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::directory::Incarnation;
 use crate::model::{Digest, ReplicaId, SpaceName};
+use crate::writer::{Result, unless_dropped};
 
 /// A summary of a store's contents and health.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,6 +34,26 @@ pub struct QuickStatus {
     pub status: Status,
     /// The spaces whose root is all zeros, because a large pattern would have to be hashed first.
     pub unknown_roots: BTreeSet<SpaceName>,
+}
+
+impl QuickStatus {
+    /// Fills in the unknown roots with `totals`, and leaves out the spaces that were just dropped.
+    pub fn with_roots(
+        self,
+        totals: impl Fn(&SpaceName) -> Result<(Digest, usize)>,
+    ) -> Result<Status> {
+        let mut status = self.status;
+        for mut space in std::mem::take(&mut status.spaces) {
+            if self.unknown_roots.contains(&space.name) {
+                let Some((root, _)) = unless_dropped(totals(&space.name))? else {
+                    continue;
+                };
+                space.root = root;
+            }
+            status.spaces.push(space);
+        }
+        Ok(status)
+    }
 }
 
 /// A summary of a space's contents and health.

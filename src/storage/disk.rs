@@ -167,7 +167,7 @@ impl Disk {
             log: Log::open(files.clone())?,
             reader: Reader {
                 index,
-                block_lock: Arc::default(),
+                applying: Arc::default(),
                 files,
                 runs: Arc::default(),
                 is_index_incomplete: false,
@@ -504,10 +504,7 @@ impl Disk {
     /// Deletes the index rows of retired spaces. If that fails, marks the index for a rebuild.
     pub fn delete_rows(&mut self, numbers: &[u16]) {
         for number in numbers {
-            if let Err(error) = self
-                .reader
-                .change_blocks(|index| drops::delete_rows(index, *number))
-            {
+            if let Err(error) = drops::delete_rows(&*self.reader.index, *number) {
                 return self.fail_index(error);
             }
         }
@@ -656,7 +653,7 @@ impl Disk {
         );
         let rest = split_off_restorations(&mut batch);
         if self.has_blocks && batch.keys().any(|key| rows::is_block(key)) {
-            self.reader.change_blocks(|index| index.apply(&batch))?;
+            self.reader.change_blocks(batch)?;
         } else {
             self.reader.index.apply(&batch)?;
         }

@@ -5,15 +5,15 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use serde::Deserialize;
 use serde::de::IgnoredAny as Skipped;
 
 use super::blocks::{Detail, Head, PatternRows, Row};
-use super::index::Index;
 use super::index::rows;
 use super::index::rows::{Kind, damaged, digest_of};
+use super::index::{Batch, Index};
 use super::log::files::Files;
 use super::log::fingerprint::Fingerprint;
 use super::log::runs::Runs;
@@ -28,12 +28,13 @@ const RECORD_OVERHEAD: usize = 512;
 /// The encoding of a [`Record::Event`] up to its two fields.
 const EVENT_PREFIX: &[u8] = b"\x81\xa5Event\x92";
 
-/// A read handle to the durable state of a store. A read blocks for at most one index batch.
+/// A read handle to the durable state of a store. No read waits for a commit.
 #[derive(Clone)]
 pub struct Reader {
     pub(super) index: Arc<dyn Index>,
-    /// Keeps blocks from changing while they are copied together with their head.
-    pub(super) block_lock: Arc<RwLock<()>>,
+    /// The batch with blocks that is being applied. A reader that holds this lock, and lays the
+    /// batch over the index, sees blocks that match their head.
+    pub(super) applying: Arc<RwLock<Arc<Batch>>>,
     pub(super) files: Arc<dyn Files>,
     pub(super) runs: Arc<Mutex<Runs>>,
     pub(super) is_index_incomplete: bool,
@@ -73,17 +74,26 @@ impl Reader {
         fingerprint.matches(&*self.files)
     }
 
-    /// Runs a function that changes blocks, while no reader is copying any.
-    pub(super) fn change_blocks<T>(&self, change: impl FnOnce(&dyn Index) -> T) -> T {
-        let _changing = self.block_lock.write();
-        change(&*self.index)
+    /// Applies a batch that changes blocks. That can wait for the disk, so it holds no lock.
+    pub(super) fn change_blocks(&self, batch: Batch) -> io::Result<()> {
+        let publish = |batch| {
+            *self
+                .applying
+                .write()
+                .unwrap_or_else(PoisonError::into_inner) = batch;
+        };
+        let batch = Arc::new(batch);
+        publish(batch.clone());
+        let result = self.index.apply(&batch);
+        publish(Arc::default());
+        result
     }
 
     /// Reads a pattern, in as much `detail` as the caller needs.
     pub fn pattern(&self, space: u16, key: &Key, detail: Detail) -> io::Result<Option<Excerpt>> {
         let rows = PatternRows::new(self.complete_index()?, space, *key);
         match rows.row()? {
-            Some(row) => self.add_detail(row, &rows, detail),
+            Some(row) => self.add_detail(row, rows, detail),
             None => Ok(None),
         }
     }
@@ -110,7 +120,7 @@ impl Reader {
         index.scan(&prefix, &from, &mut |key, row| {
             let key = digest_of(key)?;
             let rows = PatternRows::new(index, space, key);
-            match self.add_detail(Row::decode(row)?, &rows, detail)? {
+            match self.add_detail(Row::decode(row)?, rows, detail)? {
                 Some(pattern) => visit(key, pattern),
                 None => Ok(true),
             }
@@ -122,7 +132,7 @@ impl Reader {
     fn add_detail(
         &self,
         row: Row,
-        rows: &PatternRows<'_>,
+        rows: PatternRows<'_>,
         detail: Detail,
     ) -> io::Result<Option<Excerpt>> {
         if detail == Detail::Head || matches!(row, Row::Small(_)) {
@@ -130,12 +140,13 @@ impl Reader {
         }
 
         // A commit waits for this lock, so decode the blocks only afterwards.
-        let copying = self.block_lock.read();
+        let applying = self.applying.read().unwrap_or_else(PoisonError::into_inner);
+        let rows = rows.with_staged(&applying);
         let copy = match rows.row()? {
             Some(Row::Head(head)) => rows.with_blocks(head)?,
             row => return Ok(row.map(Row::into_excerpt)),
         };
-        drop(copying);
+        drop(applying);
         copy.decode(detail).map(Some)
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::inspector::Inspector;
 use super::space::Space;
 use crate::beliefs::{BeliefCache, BeliefSummaries, BeliefSummary, Beliefs};
+use crate::deletion::Shows;
 use crate::model::{Pattern, Snapshot};
 use crate::process::Call;
 use crate::tombstone::{Related, Threshold, TombstoneIndex};
@@ -51,15 +52,25 @@ impl Space {
         self.with_beliefs(|patterns, cache| cache.summaries(patterns))
     }
 
+    /// Whether the beliefs may include removed ones: the space was added again and its tombstones
+    /// are not back, or this node has yet to apply its erasure. Ask before reading them.
+    pub(crate) fn awaits_removals(&self) -> Result<bool> {
+        let is_erased = self.read_locally(Shows::ids, |local| {
+            local.retractor.has_unapplied_erasure(&self.name)
+        });
+        Ok(is_erased.unwrap_or(Ok(false))? || self.call(Call::awaits_tombstones)?)
+    }
+
     /// Brings the groups up to date, and calls `read` with the stored patterns and the cache while
     /// holding the lock of the view.
     pub(crate) fn with_beliefs<T>(
         &self,
         read: impl FnOnce(&Snapshot, &mut BeliefCache) -> T,
     ) -> Result<T> {
+        self.tombstone_space().apply_deletions();
         self.with_view(|view| {
             // Feeds write tombstones before patterns, so readers take them in the opposite order.
-            let tombstones = self.tombstone_snapshot()?;
+            let tombstones = self.passive().tombstone_snapshot()?;
             let threshold = Threshold::of_space(tombstones.as_ref());
             let cache = &mut view.belief_cache;
             cache.take_if(|cache| cache.threshold() != threshold);
@@ -132,9 +143,9 @@ impl Inspector<'_> {
     ///
     /// The result is empty while this node does not know what was removed: in a new store with
     /// configured peers until its first sync, and in a space that was added again until its
-    /// tombstones are back.
+    /// tombstones are back. It is also empty while an erasure of the space cannot be applied.
     pub fn belief_summaries(&self) -> Result<Arc<BeliefSummaries>> {
-        if self.space.store.awaits_first_sync()? || self.space.call(Call::awaits_tombstones)? {
+        if self.space.store.awaits_first_sync()? || self.space.awaits_removals()? {
             return Ok(Arc::default());
         }
         self.space.summaries()

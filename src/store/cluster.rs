@@ -8,7 +8,6 @@ pub mod peer_id;
 pub mod ticket;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use self::peer_id::PeerId;
@@ -203,11 +202,7 @@ impl Cluster<'_> {
 
     /// Like [`Cluster::settings`], but returns `None` if no node has created the space yet.
     pub fn existing_settings(&self) -> Result<Option<Space>> {
-        let space = Space {
-            store: self.store.clone(),
-            name: SpaceName::settings(),
-            queued_error: Arc::default(),
-        };
+        let space = self.store.handle_of(SpaceName::settings());
         // Unlike `len`, this keeps a short-lived process on the fast open path.
         match space.get("any") {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),

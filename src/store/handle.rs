@@ -203,6 +203,10 @@ impl Store {
         lock(&self.0.feed_counters).get(space).copied()
     }
 
+    pub(crate) fn all_feed_counters(&self) -> BTreeMap<SpaceName, FeedCounters> {
+        lock(&self.0.feed_counters).clone()
+    }
+
     /// Changes the counters of a space, which start at zero.
     pub(crate) fn count(&self, space: &SpaceName, update: impl FnOnce(&mut FeedCounters)) {
         update(
@@ -271,9 +275,9 @@ impl Store {
 
     /// Returns a summary of the store's contents and health.
     pub fn status(&self) -> Result<Status> {
-        let mut status: Status = self.call(&Call::status())?;
-        status.is_read_only |= self.0.mode == Mode::ReadOnly;
-        Ok(status)
+        // One call for all roots could exceed its timeout.
+        self.quick_status()?
+            .with_roots(|space| self.call(&Call::view(space.clone())))
     }
 
     /// Like [`Store::status`], for a caller that ignores the roots, which may be wrong.

@@ -1,7 +1,8 @@
 //! An in-memory view of each space, shared by all readers in this process.
 //!
 //! A view is loaded on first use and then updated incrementally from a change cursor. Updates are
-//! copy-on-write, so a snapshot never changes after it has been returned.
+//! copy-on-write, so a snapshot never changes after it has been returned. A view only reads
+//! passively, so that its lock is never held across a commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use super::handle::cached::View;
 use super::space::Space;
 use crate::deletion::Shows;
 use crate::model::{Growth, PatternId, Snapshot};
+use crate::tombstone::Erased;
 use crate::writer::{ErrorKind, Result, lock};
 
 /// Reading a pattern with this many episodes again is as fast as finding out what has changed.
@@ -29,12 +31,13 @@ impl Space {
 
     /// Updates the cached view and calls `read` on it while holding its lock.
     pub(super) fn with_view<T>(&self, read: impl FnOnce(&mut View) -> T) -> Result<T> {
+        self.apply_deletions();
         let view = lock(self.store.views())
             .entry(self.name.clone())
             .or_default()
             .clone();
         let mut view = lock(&view);
-        if let Err(error) = view.update(self) {
+        if let Err(error) = view.update(&self.passive()) {
             // Only the process that has the store open is notified of a drop.
             if error.is_about_a_drop() {
                 *view = View::default();
@@ -48,7 +51,14 @@ impl Space {
 impl View {
     fn update(&mut self, space: &Space) -> Result<()> {
         let mut cursor = self.cursor;
-        let Some(changed) = space.changed_since(&mut cursor)? else {
+        let changed = space.changed_since(&mut cursor)?;
+        // Each of the following reads redacts at least these episodes.
+        let deleted = space
+            .store
+            .local()
+            .and_then(|local| local.retractor.deleted(&space.name));
+        let deleted_count = deleted.as_deref().map_or(0, Erased::deleted_count);
+        let Some(mut changed) = changed else {
             let entries = space.iter().map(|pattern| {
                 let pattern = pattern?;
                 Ok((pattern.id.clone(), Arc::new(pattern)))
@@ -56,10 +66,24 @@ impl View {
             self.patterns = Arc::new(entries.collect::<Result<_>>()?);
             self.belief_cache = None;
             self.cursor = cursor;
+            self.deleted_count = deleted_count;
             return Ok(());
         };
 
-        let growth = self.growth(space, &changed);
+        let mut growth = self.growth(space, &changed);
+        if let Some(deleted) = deleted.filter(|_| deleted_count != self.deleted_count) {
+            let is_tombstone = space.name.is_hidden();
+            for (id, old) in &*self.patterns {
+                if deleted
+                    .retraction(id, &old.episodes, old.texts(), is_tombstone)
+                    .is_some()
+                {
+                    growth.remove(id);
+                    changed.insert(id.clone());
+                }
+            }
+        }
+
         for id in changed {
             // This copies the map if a caller still holds an earlier snapshot.
             let patterns = Arc::make_mut(&mut self.patterns);
@@ -77,11 +101,16 @@ impl View {
             };
             match current {
                 Ok(Some(pattern)) => drop(patterns.insert(id, Arc::new(pattern))),
-                Err(error) if error.kind() != ErrorKind::Damaged => return Err(error),
+                Err(error) if error.kind() != ErrorKind::Damaged => {
+                    // The pattern is now missing, and may not be among the next changes.
+                    self.cursor = None;
+                    return Err(error);
+                }
                 _ => {}
             }
         }
         self.cursor = cursor;
+        self.deleted_count = deleted_count;
         Ok(())
     }
 

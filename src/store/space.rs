@@ -15,7 +15,7 @@ use crate::model::{Change, Digest, EpisodeId, Invalid, Pattern, PatternId, Space
 use crate::platform::environment;
 use crate::process::{Call, Local, Request};
 use crate::tombstone::{BY_MEANING, space_of};
-use crate::writer::{Error, ErrorKind, Reported, Result, Writes, lock, milliseconds};
+use crate::writer::{Error, ErrorKind, ReadMode, Reported, Result, Writes, lock, milliseconds};
 
 /// A pattern with this many episodes takes longer to read than a job of the writer thread.
 pub(crate) const LARGE_EPISODES: usize = 256;
@@ -31,20 +31,27 @@ pub struct Space {
     pub(crate) name: SpaceName,
     /// The first error from a queued write since the last flush.
     pub(crate) queued_error: Arc<Mutex<Option<Error>>>,
+    read_mode: ReadMode,
 }
 
 impl Store {
+    /// Returns a handle to a space that may not exist.
+    pub(crate) fn handle_of(&self, name: SpaceName) -> Space {
+        Space {
+            store: self.clone(),
+            name,
+            queued_error: Arc::default(),
+            read_mode: ReadMode::MayWrite,
+        }
+    }
+
     /// Returns the space with this name, creating it if necessary. Fails if the name is invalid,
     /// if the space is missing and the store is read-only, or if it was dropped from this node.
     ///
     /// Spaces are replicated to peers, except those whose name starts with a dot.
     pub fn space(&self, name: impl AsRef<str>) -> Result<Space> {
         let name = SpaceName::new(name.as_ref())?;
-        let space = Space {
-            store: self.clone(),
-            name,
-            queued_error: Arc::default(),
-        };
+        let space = self.handle_of(name);
 
         match self.check_mode() {
             Ok(()) => space.call(Call::create_space)?,
@@ -73,11 +80,7 @@ impl Store {
             }
         }
 
-        Ok(Space {
-            store: self.clone(),
-            name,
-            queued_error: Arc::default(),
-        })
+        Ok(self.handle_of(name))
     }
 }
 
@@ -236,7 +239,7 @@ impl Space {
     }
 
     /// Returns a handle to this space's tombstone space, which may not exist.
-    pub(super) fn tombstone_space(&self) -> Self {
+    pub(crate) fn tombstone_space(&self) -> Self {
         Self {
             name: space_of(&self.name),
             ..self.clone()
@@ -256,7 +259,42 @@ impl Space {
         &self,
         call: impl FnOnce(SpaceName) -> Request<T>,
     ) -> Result<T> {
-        self.store.call(&call(self.name.clone()))
+        let request = call(self.name.clone());
+        if self.read_mode == ReadMode::Passive
+            && let Some(local) = self.store.local()
+        {
+            match request.read_passively(&local) {
+                // Another process may have taken over.
+                Err(error) if error.is_store_closed() => {}
+                result => return result,
+            }
+        }
+        self.store.call(&request)
+    }
+
+    /// Returns a handle that only reads, and does so [passively](ReadMode::Passive) while this
+    /// process has the store open.
+    pub(crate) fn passive(&self) -> Self {
+        Self {
+            read_mode: ReadMode::Passive,
+            ..self.clone()
+        }
+    }
+
+    /// Retracts the deleted episodes and applies an erasure, unless this handle is passive. After a
+    /// failure, reads are still redacted.
+    pub(crate) fn apply_deletions(&self) {
+        if self.read_mode == ReadMode::MayWrite {
+            self.read_locally(Shows::ids, |_| Ok(()));
+        }
+    }
+
+    /// Whether the space exists. Never waits for the writer thread.
+    pub(crate) fn exists(&self) -> Result<bool> {
+        match self.store.local() {
+            Some(local) => Ok(local.writer.space(&self.name).is_some()),
+            None => Ok(self.store.spaces()?.contains(&self.name)),
+        }
     }
 
     pub(crate) fn change(&self, change: Change) -> Result<bool> {
@@ -317,7 +355,7 @@ impl Space {
         read: impl FnOnce(&Local) -> Result<T>,
     ) -> Option<Result<T>> {
         let local = self.store.local()?;
-        match shows(&self.name).read(&local.retractor, || read(&local)) {
+        match shows(&self.name).read(&local.retractor, self.read_mode, || read(&local)) {
             Err(error) if error.is_store_closed() => None,
             result => Some(result),
         }

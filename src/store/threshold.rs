@@ -8,13 +8,11 @@ use crate::writer::{Error, ErrorKind, Result, random};
 
 impl Inspector<'_> {
     /// Returns the minimum cosine similarity at which two patterns of this space have the same
-    /// meaning. It is 0.85 unless a node has [set](Self::set_belief_threshold) it.
+    /// meaning. It is 0.85 unless a node has [set](Self::set_belief_threshold) it, or a host has
+    /// stored another default.
     pub fn belief_threshold(&self) -> Result<f64> {
-        let setting = match self.space.tombstone_space().get(THRESHOLD_SETTING) {
-            Err(error) if error.kind() == ErrorKind::NotFound && !error.is_about_a_drop() => None,
-            setting => setting?,
-        };
-        Ok(Threshold::read(setting.as_ref()).cosine())
+        let [own, default] = Threshold::SETTINGS.map(|id| self.space.tombstone(id));
+        Ok(Threshold::of_settings([own?.as_ref(), default?.as_ref()]).cosine())
     }
 
     /// Sets the minimum cosine similarity at which two patterns have the same meaning, on all
@@ -48,24 +46,33 @@ impl Inspector<'_> {
     /// # Ok::<(), consilience::Error>(())
     /// ```
     pub fn set_belief_threshold(&self, cosine: f64) -> Result<()> {
-        let Some(threshold) = Threshold::new(cosine) else {
-            let (min, max) = Threshold::RANGE.into_inner();
-            let message = format!("belief threshold {cosine} is not between {min} and {max}");
-            return Err(Error::new(ErrorKind::Invalid, message));
-        };
-        let id = PatternId::new(THRESHOLD_SETTING)?;
+        self.write_threshold(THRESHOLD_SETTING, checked_threshold(cosine)?)
+    }
 
+    fn write_threshold(&self, setting: &str, threshold: Threshold) -> Result<()> {
+        let id = PatternId::new(setting)?;
         let tombstones = self.space.store.space(space_of(&self.space.name))?;
         let changes = threshold.write(&id, tombstones.get(&id)?.as_ref(), random()?);
         tombstones.change_all(timestamped(changes)).map(drop)
     }
 
-    /// Sets the threshold from a backup, unless the space has one, even a damaged one.
-    pub(crate) fn restore_belief_threshold(&self, threshold: Threshold) -> Result<()> {
-        match self.space.tombstone(THRESHOLD_SETTING) {
-            Ok(None) => self.set_belief_threshold(threshold.cosine()),
+    /// Writes one of the [`Threshold::SETTINGS`], unless it has a value, even a damaged one.
+    pub(crate) fn init_threshold(&self, setting: &str, threshold: Threshold) -> Result<()> {
+        match self.space.tombstone(setting) {
+            Ok(stored) if Threshold::stored_in(stored.as_ref()).is_none() => {
+                self.write_threshold(setting, threshold)
+            }
             Err(error) if error.kind() != ErrorKind::Damaged => Err(error),
             _ => Ok(()),
         }
     }
+}
+
+/// Fails with [`ErrorKind::Invalid`] if `cosine` is out of range.
+pub(crate) fn checked_threshold(cosine: f64) -> Result<Threshold> {
+    Threshold::new(cosine).ok_or_else(|| {
+        let (min, max) = Threshold::RANGE.into_inner();
+        let message = format!("belief threshold {cosine} is not between {min} and {max}");
+        Error::new(ErrorKind::Invalid, message)
+    })
 }

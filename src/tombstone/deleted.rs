@@ -11,7 +11,7 @@ use super::marker::{ERASED_PREFIX, Marker, id_digest, is_sentinel, to_episodes};
 use crate::model::{Change, EpisodeId, Invalid, Pattern, PatternId, Quote, Text};
 
 /// The deletions and erasures of a whole space, as one small sentinel summarizes them.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct ErasedHeader {
     /// Whether any episode was deleted.
     pub has_deletions: bool,
@@ -118,7 +118,7 @@ impl Erased {
     pub fn is_baseless(&self, pattern: &Pattern) -> bool {
         pattern.episodes.is_empty()
             && !pattern.sources.has_manual_writes
-            && self.is_thinned(&pattern.id)
+            && (pattern.sources.is_redacted || self.is_thinned(&pattern.id))
     }
 
     /// Returns what must be removed from a pattern, if anything.
@@ -156,13 +156,27 @@ impl Erased {
         (!found.episodes.is_empty() || !found.texts.is_empty()).then_some(found)
     }
 
-    /// Removes deleted episodes and their quotes from a pattern that was read. Returns whether it
-    /// had such a quote.
-    pub fn redact(&self, pattern: &mut Pattern) -> bool {
-        pattern.episodes.retain(|id| !self.is_deleted(id.as_str()));
-        let count = pattern.texts().count();
+    /// Applies the [retraction](Self::retraction) to a pattern that was read. Returns whether it
+    /// quoted a deleted episode.
+    pub fn redact(&self, pattern: &mut Pattern, is_tombstone: bool) -> bool {
+        let found = self.retraction(
+            &pattern.id,
+            &pattern.episodes,
+            pattern.texts(),
+            is_tombstone,
+        );
+        let Some(found) = found else {
+            return false;
+        };
+
+        pattern.episodes.retain(|id| !found.episodes.contains(id));
+        pattern.episodes.extend(found.placeholders);
+        if let Some(manual) = &mut pattern.sources.manual_episodes {
+            manual.retain(|id| !found.episodes.contains(id));
+        }
         pattern.retain_quotes(|episode| !self.is_deleted(episode));
-        pattern.texts().count() < count
+        pattern.sources.is_redacted = true;
+        !found.texts.is_empty()
     }
 
     /// Whether one of `episodes` is deleted.

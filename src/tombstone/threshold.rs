@@ -5,12 +5,15 @@
 //! concurrent values coexist, and readers take the highest. Versions that do not know the setting
 //! read the sentinel as an inactive tombstone, and replicate it like any other.
 //!
+//! A host's default is a second such register, so the space's own setting wins even if it is
+//! concurrent. It is in the sentinel of feeds by meaning, which every version keeps in an erasure.
+//!
 //! A tombstone uses the same markers for the threshold at which its survivors were recorded.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use super::marker::{Family, Marker, THRESHOLD_SETTING, nonce_text, to_episodes};
+use super::marker::{BY_MEANING, Family, Marker, THRESHOLD_SETTING, nonce_text, to_episodes};
 use crate::model::{Change, EpisodeId, Pattern, PatternId, Snapshot};
 
 /// The minimum cosine similarity at which two patterns have the same meaning. Always within
@@ -32,6 +35,9 @@ impl Threshold {
     /// mistakes, because a low threshold lets one removal suppress whole topics.
     pub const RANGE: RangeInclusive<f64> = 0.5..=0.99;
 
+    /// The ids of the sentinels with the space's own setting and with a host's default.
+    pub const SETTINGS: [&str; 2] = [THRESHOLD_SETTING, BY_MEANING];
+
     /// Returns `None` unless `cosine` is within [`Threshold::RANGE`].
     pub fn new(cosine: f64) -> Option<Self> {
         Self::RANGE.contains(&cosine).then_some(Self(cosine))
@@ -39,15 +45,25 @@ impl Threshold {
 
     /// Returns the threshold of a space, given its tombstone space if it has one.
     pub fn of_space(tombstones: Option<&Snapshot>) -> Self {
-        let setting = tombstones.and_then(|tombstones| tombstones.get(THRESHOLD_SETTING));
-        Self::read(setting.map(AsRef::as_ref))
+        Self::of_settings(Self::SETTINGS.map(|id| tombstones?.get(id).map(AsRef::as_ref)))
     }
 
-    /// Returns the highest valid value in the markers of the sentinel or of a tombstone, or the
-    /// default if there is none.
+    /// Returns the threshold of a space, given its [`Threshold::SETTINGS`].
+    pub fn of_settings(settings: [Option<&Pattern>; 2]) -> Self {
+        settings
+            .into_iter()
+            .find_map(Self::stored_in)
+            .unwrap_or_default()
+    }
+
+    /// Like [`Threshold::stored_in`], but falls back to the default.
     pub fn read(pattern: Option<&Pattern>) -> Self {
-        let values = markers(pattern).filter_map(Self::parse);
-        values.reduce(Self::max).unwrap_or_default()
+        Self::stored_in(pattern).unwrap_or_default()
+    }
+
+    /// Returns the highest valid value in the markers of a sentinel or of a tombstone.
+    pub fn stored_in(pattern: Option<&Pattern>) -> Option<Self> {
+        markers(pattern).filter_map(Self::parse).reduce(Self::max)
     }
 
     fn parse(marker: &EpisodeId) -> Option<Self> {

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
-use std::sync::Arc;
 
 use super::dump::{write_body, write_line};
 use super::lines::Trailer;
@@ -96,11 +95,7 @@ impl<'a> BackupWriter<'a> {
                 start = start_of(&name)?;
             }
             if let Some(start) = start {
-                let space = Space {
-                    store: store.clone(),
-                    name,
-                    queued_error: Arc::default(),
-                };
+                let space = store.handle_of(name);
                 self.write(&space, start)?;
             }
         }

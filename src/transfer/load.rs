@@ -17,7 +17,7 @@ use crate::process::{Access, Call, Local};
 use crate::replica::{Memory, Position, Replica, Stored};
 use crate::storage::TemporaryFiles;
 use crate::store::{self, Mode, Space, Store};
-use crate::tombstone::{THRESHOLD_SETTING, Threshold, space_of};
+use crate::tombstone::{Threshold, space_of};
 use crate::writer::{Error, ErrorKind, Result};
 
 /// States are restored in batches of about this many bytes.
@@ -80,11 +80,7 @@ impl Store {
         let name = SpaceName::private_settings();
         let local = Local::with_log(TemporaryFiles::on_disk())?;
         local.writer.create_space(&name)?;
-        Ok(Space {
-            store: Self::new(Access::private(local), Mode::ReadWrite),
-            name,
-            queued_error: Arc::default(),
-        })
+        Ok(Self::new(Access::private(local), Mode::ReadWrite).handle_of(name))
     }
 
     /// Merges dumps into their spaces.
@@ -325,13 +321,17 @@ impl Dumps<'_> {
     ) -> Result<Vec<Loaded>> {
         let mut results = Vec::new();
         for dump in mem::take(&mut self.selected) {
-            let threshold = self.skipped_threshold(&dump.from)?;
+            let mut thresholds = Vec::new();
+            for setting in Threshold::SETTINGS {
+                let threshold = self.skipped_threshold(&dump.from, setting)?;
+                thresholds.extend(threshold.map(|threshold| (setting, threshold)));
+            }
             let loaded = store(self.store, dump, &self.spool)?;
-            if let Some(threshold) = threshold {
+            for (setting, threshold) in thresholds {
                 self.store
                     .space(&loaded.space)?
                     .inspect()
-                    .restore_belief_threshold(threshold)?;
+                    .init_threshold(setting, threshold)?;
             }
             if !loaded.space.is_hidden() {
                 results.push(loaded);
@@ -340,18 +340,18 @@ impl Dumps<'_> {
         Ok(results)
     }
 
-    /// Returns the belief threshold of the dumped space `from`, if it is in skipped tombstones.
-    fn skipped_threshold(&self, from: &str) -> Result<Option<Threshold>> {
+    /// Returns a belief threshold of the dumped space `from`, if it is in skipped tombstones.
+    fn skipped_threshold(&self, from: &str, setting: &str) -> Result<Option<Threshold>> {
         let Ok(from) = SpaceName::new(from) else {
             return Ok(None);
         };
         let tombstones = space_of(&from);
-        let id = PatternId::new(THRESHOLD_SETTING)?;
+        let id = PatternId::new(setting)?;
         for dump in self.skipped.iter().rev() {
             if dump.from == tombstones.as_str()
                 && let Some((at, _)) = dump.patterns.get(&key(dump.loaded.space.as_str(), &id))
             {
-                return Ok(Some(Threshold::read(Some(&self.pattern(*at)?))));
+                return Ok(Threshold::stored_in(Some(&self.pattern(*at)?)));
             }
         }
         Ok(None)

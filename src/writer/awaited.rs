@@ -7,6 +7,8 @@
 
 use super::error::Result;
 use super::handle::Writer;
+use super::reads::ReadMode;
+use super::restrictions::awaited_space;
 use super::thread::job::OWN_COMMIT;
 use super::thread::{WriterThread, is_blank};
 use crate::model::{Actor, Change, EPISODES_MAX, EpisodeId, PatternId, SpaceName};
@@ -16,16 +18,10 @@ use crate::tombstone::space_of;
 /// The most rows that one drop records. A space can be dropped again while it waits.
 const ROWS_MAX: usize = EPISODES_MAX / 4;
 
-/// The name of the space. Every version hides the tombstone space of a local space.
-fn records() -> Result<SpaceName> {
-    Ok(space_of(&SpaceName::new(".feed/awaited")?))
-}
-
 impl Writer {
-    /// Returns whether a space is missing tombstone events from before it was dropped. Uses the
-    /// writer thread only while there is a record.
-    pub fn awaits_tombstones(&self, space: SpaceName) -> Result<bool> {
-        let records = records()?;
+    /// Returns whether a space is missing tombstone events from before it was dropped.
+    pub fn awaits_tombstones(&self, space: SpaceName, mode: ReadMode) -> Result<bool> {
+        let records = awaited_space()?;
         if self.space(&records).is_none() {
             return Ok(false);
         }
@@ -33,17 +29,17 @@ impl Writer {
             return Ok(false);
         };
 
-        let has_all = self.inspect(&space_of(&space), move |replica| {
-            // A fork renames the events of an actor, so they cannot be awaited.
-            Ok(record
-                .episodes
-                .iter()
-                .filter_map(parse_row)
-                .all(|(actor, events)| {
-                    replica.versions().get(&actor) >= events || replica.forks().contains(&actor)
-                }))
-        })?;
-        if has_all {
+        self.commits()?;
+        // The events are no longer published if another thread has just deleted the last record.
+        let Some(applied) = self.existing(&space_of(&space))?.applied else {
+            return Ok(false);
+        };
+        let mut rows = record.episodes.iter().filter_map(parse_row);
+        // A fork renames the events of an actor, so they cannot be awaited.
+        let has_all = rows.all(|(actor, events)| {
+            applied.versions.get(&actor) >= events || applied.forks.contains(&actor)
+        });
+        if has_all && mode == ReadMode::MayWrite {
             // The disk may be full. The next call then compares again.
             let _ = self.wait(OWN_COMMIT, move |writer| {
                 writer.replica(&space)?;
@@ -72,7 +68,7 @@ impl WriterThread {
             .take(ROWS_MAX)
             .map(row)
             .collect::<Result<_, _>>()?;
-        let records = records()?;
+        let records = awaited_space()?;
         self.create_space(&records)?;
         self.write(
             &records,
@@ -82,7 +78,7 @@ impl WriterThread {
     }
 
     pub(super) fn stop_awaiting(&mut self, space: &SpaceName) -> Result<()> {
-        let records = records()?;
+        let records = awaited_space()?;
         if self.replicas.contains_key(&records) {
             self.write(
                 &records,

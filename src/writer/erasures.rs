@@ -62,6 +62,14 @@ impl ErasureIo for &Writer {
         unless_dropped(self.inspect(space, move |replica| read(replica)))
     }
 
+    fn read_each<T: Send + 'static>(
+        &mut self,
+        spaces: Vec<SpaceName>,
+        read: impl Fn(&SpaceName, &AnyReplica) -> Result<T, replica::Error> + Clone + Send + 'static,
+    ) -> Result<Vec<T>> {
+        self.inspect_each(spaces, move |space, replica| read(space, replica))
+    }
+
     fn write(&mut self, space: &SpaceName, changes: Vec<Change>) -> Result<()> {
         // The timestamp is unused, because only opinions store one.
         let changes: Vec<_> = changes.into_iter().map(|change| (change, 0)).collect();

@@ -171,6 +171,7 @@ impl Writer {
     }
 
     pub(super) fn send(&self, job: Job) {
+        environment::before_job();
         // If the thread has exited, the job is dropped, which its caller notices.
         drop(self.jobs.send(job));
     }

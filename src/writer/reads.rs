@@ -34,6 +34,15 @@ const READ_TRIES: usize = 5;
 /// A page of values in key order, and the key at which the next page starts.
 pub type Page<T> = (Vec<T>, Option<Key>);
 
+/// Whether a read may finish pending work, such as the retraction of deleted episodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReadMode {
+    MayWrite,
+    /// The read writes nothing. It waits for the writer thread only to get past a damaged index, or
+    /// a merge that hides a local write.
+    Passive,
+}
+
 impl Writer {
     /// Like [`Writer::space`], but fails if the space does not exist.
     pub fn existing(&self, name: &SpaceName) -> Result<View> {
@@ -72,6 +81,23 @@ impl Writer {
     ) -> Result<T> {
         let space = space.clone();
         self.inspect_store(move |writer| Ok(read(writer.replica(&space)?)?))
+    }
+
+    /// Like [`Writer::inspect`], for many spaces in one job. Skips those that do not exist.
+    pub fn inspect_each<T: Send + 'static>(
+        &self,
+        spaces: Vec<SpaceName>,
+        read: impl Fn(&SpaceName, &SpaceReplica) -> Result<T, replica::Error> + Send + 'static,
+    ) -> Result<Vec<T>> {
+        self.inspect_store(move |writer| {
+            writer.check_open()?;
+            let replicas = spaces
+                .iter()
+                .filter_map(|name| writer.replicas.get_key_value(name));
+            replicas
+                .map(|(name, replica)| Ok(read(name, replica)?))
+                .collect()
+        })
     }
 
     /// Like [`Writer::inspect`], for the whole store.

@@ -93,3 +93,8 @@ pub fn unless_dropped<T>(result: Result<T>) -> Result<Option<T>> {
         result => result.map(Some),
     }
 }
+
+/// The space of `awaited.rs`. Every version hides the tombstone space of a local space.
+pub fn awaited_space() -> Result<SpaceName> {
+    Ok(space_of(&SpaceName::new(".feed/awaited")?))
+}

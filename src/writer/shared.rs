@@ -8,7 +8,7 @@ use super::error::Result;
 use super::restrictions::Restrictions;
 use super::system::random;
 use super::thread::latencies::Latencies;
-use crate::model::{Digest, Event, Key, ReplicaId, SpaceName};
+use crate::model::{Actor, Digest, Event, Key, ReplicaId, SpaceName, Versions};
 use crate::replica::Position;
 use crate::storage::{Reader, lock};
 
@@ -65,6 +65,15 @@ pub struct View {
     pub unchanged_since: Position,
     /// Earlier positions belong to a dropped replica of the space.
     pub valid_from: Position,
+    /// Only for a tombstone space, and only while any may be awaited: see `awaited.rs`.
+    pub applied: Option<Arc<AppliedEvents>>,
+}
+
+/// The events that a replica has applied.
+#[derive(Debug)]
+pub struct AppliedEvents {
+    pub versions: Versions,
+    pub forks: BTreeSet<Actor>,
 }
 
 /// State shared between the writer thread and its handles.

@@ -24,7 +24,8 @@ use itertools::Itertools;
 use self::index_source::{IndexSource, fall_back_to_memory};
 use super::compaction::state::Compaction;
 use super::error::{Error, ErrorKind, Result, closed};
-use super::shared::{Commit, Shared, View};
+use super::restrictions::awaited_space;
+use super::shared::{AppliedEvents, Commit, Shared, View};
 use crate::model::codec::{encode, read};
 use crate::model::{Author, Dot, SpaceName};
 use crate::platform::{boot_id, environment};
@@ -405,6 +406,7 @@ impl WriterThread {
             let valid_from = replica.storage().valid_from();
             let is_unused =
                 replica.versions().is_empty() || name.is_of_removed() && is_blank(replica);
+            let applied = self.applied_if_awaited(&name, replica);
             let mut spaces = lock(&self.shared.spaces);
             let view = spaces.entry(name).or_insert_with(|| {
                 self.shared.spaces_version.fetch_add(1, Ordering::AcqRel);
@@ -433,6 +435,7 @@ impl WriterThread {
                 written_until: written_until.unwrap_or(view.written_until),
                 unchanged_since,
                 valid_from,
+                applied,
             };
         }
 
@@ -441,6 +444,24 @@ impl WriterThread {
         }
 
         self.shared.committed.notify_all();
+    }
+
+    /// See [`View::applied`].
+    fn applied_if_awaited(
+        &self,
+        name: &SpaceName,
+        replica: &SpaceReplica,
+    ) -> Option<Arc<AppliedEvents>> {
+        if !name.is_of_removed() {
+            return None;
+        }
+        let awaited = self.replicas.get(&awaited_space().ok()?)?.len();
+        (awaited > 0).then(|| {
+            Arc::new(AppliedEvents {
+                versions: replica.versions().clone(),
+                forks: replica.forks().clone(),
+            })
+        })
     }
 
     /// Delivers the outcome of a commit to listeners and callers.

@@ -1,8 +1,12 @@
 //! The API for a server that has an engine.
 
-use std::time::SystemTime;
+mod bad_disk;
+
+use std::thread;
+use std::time::{Duration, Instant, SystemTime};
 
 use consilience::sim::store_with_log;
+use consilience::sim::stores::{pull, with_tombstones};
 use consilience::storage::TemporaryFiles;
 use consilience::{
     CachedFeed, ConnectionSettings, Error, ErrorKind, ErrorReason, Host, Observation, Store, Tenant,
@@ -12,6 +16,22 @@ use crate::store::drops::contains;
 
 fn host(store: &Store) -> Host {
     Host::new(store.clone(), &ConnectionSettings::default()).unwrap()
+}
+
+/// Pulls the tenant `s` and its tombstones.
+fn sync(to: &Store, from: &Store) {
+    for space in with_tombstones("s").unwrap() {
+        pull(to, from, &space, usize::MAX).unwrap();
+    }
+}
+
+#[track_caller]
+fn until(condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out");
+        thread::sleep(Duration::from_millis(10));
+    }
 }
 
 /// Reports one pattern with this many episodes, and returns the number of changed patterns.
@@ -104,7 +124,7 @@ fn failures_are_returned_or_counted() {
     );
     assert_eq!(host.tenant("s").unwrap().beliefs().len(), 1);
     tenant.forget(["1"]).unwrap_err();
-    host.health().unwrap_err();
+    until(|| host.health().is_err());
     assert!(
         host.metrics()
             .unwrap()
@@ -138,4 +158,56 @@ fn a_removal_under_the_engines_id_holds_for_another_embedding() {
     assert_eq!(earlier.report(run).unwrap().changed, 1);
     space.remove("rain").unwrap();
     assert_eq!(report(&host(space.store()).tenant("s").unwrap(), 1), Ok(0));
+}
+
+#[test]
+fn forget_skips_the_ids_that_nothing_can_cite() {
+    let tenant = host(&Store::in_memory().unwrap()).tenant("s").unwrap();
+    assert_eq!(report(&tenant, 2), Ok(1));
+    assert_eq!(tenant.forget(["x".repeat(257), "0".into()]), Ok(true));
+    assert_eq!(tenant.beliefs()[0].episode_count, 1);
+}
+
+#[test]
+fn a_default_threshold_reaches_all_nodes_and_yields_to_a_concurrent_setting() {
+    let open = |threshold| {
+        let mut settings = ConnectionSettings::default();
+        settings.belief_threshold = threshold;
+        Host::new(Store::in_memory().unwrap(), &settings)
+    };
+    let threshold = |store: &Store| store.space("s").unwrap().inspect().belief_threshold();
+    let beliefs = |host: &Host| host.tenant("s").unwrap().beliefs().len();
+    assert_eq!(open(Some(1.5)).err().unwrap().kind(), ErrorKind::Invalid);
+
+    let [a, b, c] = [Some(0.95), Some(0.99), None].map(|default| open(default).unwrap());
+    let run = [("tea", [1.0, 0.0]), ("rain", [0.87, 0.493])]
+        .map(|(id, vector)| Observation::new(id).episodes([id]).vector(&vector));
+    assert_eq!(
+        a.tenant("s")
+            .unwrap()
+            .report(run, |_| None)
+            .unwrap()
+            .changed,
+        2
+    );
+    sync(b.store(), a.store());
+    assert_eq!(report(&b.tenant("s").unwrap(), 1), Ok(1));
+    assert_eq!((threshold(b.store()), beliefs(&b)), (Ok(0.95), 2));
+
+    let mut backup = Vec::new();
+    b.store().dump(&mut backup).unwrap();
+    let restored = Store::in_memory().unwrap();
+    restored.restore(&mut backup.as_slice(), None).unwrap();
+    assert_eq!(threshold(&restored), Ok(0.95));
+
+    c.store()
+        .space("s")
+        .unwrap()
+        .inspect()
+        .set_belief_threshold(0.8)
+        .unwrap();
+    for (to, from) in [(&a, &c), (&c, &a)] {
+        sync(to.store(), from.store());
+        assert_eq!((threshold(to.store()), beliefs(to)), (Ok(0.8), 1));
+    }
 }

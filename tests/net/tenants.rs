@@ -2,7 +2,7 @@
 
 use consilience::model::{Actor, Dot, Entry, Event, Hash4};
 use consilience::writer::SpaceReplica;
-use consilience::{PlacementState, Space};
+use consilience::{ConnectionSettings, Host, PlacementState, Space};
 
 use super::*;
 
@@ -93,9 +93,16 @@ fn writes_to_hundreds_of_spaces_arrive_by_gossip() {
     // A pull can overtake a message.
     assert!(write_to_all("on the shared topic") > 280);
 
-    // Without this space, the node has topics for its first spaces only.
     cite(&b.space("paused").unwrap());
     b.cluster().pause_space("paused").unwrap();
+    b.cluster().wait(LIMIT).unwrap();
+    assert!(write_to_all("with one exception") > 280);
+
+    // A node that names its spaces has topics for the first ones only.
+    let names: Vec<_> = (0..TENANTS)
+        .map(|tenant| name(tenant).as_str().try_into().unwrap())
+        .collect();
+    b.cluster().choose_spaces(Some(&names)).unwrap();
     b.cluster().wait(LIMIT).unwrap();
     assert!((200..256).contains(&write_to_all("on their own topics")));
 }
@@ -145,8 +152,15 @@ fn a_space_beyond_the_limit_is_reported_and_revocations_still_spread() {
     let mut left_out = a.cluster().placement().unwrap();
     left_out.retain(|space| space.state != PlacementState::Replicated);
     assert!(matches!(&left_out[..], [only] if only.space.as_str() == name(1024)));
+    let host = Host::new(a.0.clone(), &ConnectionSettings::default()).unwrap();
+    assert!(host.health().unwrap_err().contains(&name(1024)));
+    assert_eq!(
+        host.tenant(name(1024)).unwrap().forget(["other"]),
+        Ok(false)
+    );
 
     a.cluster().pause_space(&name(1024)).unwrap();
+    until("the node is healthy", || host.health().is_ok());
     a.cluster().wait(LIMIT).unwrap();
     assert!(
         b.cluster()
@@ -420,4 +434,46 @@ fn a_forced_drop_shows_in_the_placement_at_once() {
             PlacementState::Dropped
         );
     }
+}
+
+#[test]
+fn forget_fails_on_a_node_of_a_cluster_that_does_not_replicate_the_tenant() {
+    let a = new(Config {
+        spaces: Some(vec!["default".into()]),
+        ..config()
+    });
+    a.space("acme")
+        .unwrap()
+        .cite("rain", ["1", "2", "3"])
+        .unwrap();
+    let host = Host::new(a.0.clone(), &ConnectionSettings::default()).unwrap();
+    let tenant = host.tenant("acme").unwrap();
+    assert_eq!(tenant.forget(["1"]), Ok(true));
+
+    let b = new(config());
+    b.join(&a);
+    until("the nodes are connected", || a.is_connected(&b));
+    assert_eq!(tenant.forget(["2"]), Ok(false));
+    assert_eq!(tenant.beliefs()[0].episode_count, 1);
+    assert_eq!(a.maintenance().retract_episodes("acme", ["4"]), Ok(true));
+
+    a.cluster().add_space("acme").unwrap();
+    assert_eq!(tenant.forget(["2"]), Ok(true));
+}
+
+#[test]
+fn a_closing_host_hands_its_last_writes_over() {
+    // On a busy machine, a peer can miss the deadline.
+    let hands_over = |_| {
+        let [a, b] = pair(tenants(1, cite));
+        a.cluster().wait(LIMIT).unwrap();
+        let host = Host::new(a.0.clone(), &ConnectionSettings::default()).unwrap();
+        let tenant = host.tenant("new").unwrap();
+        let run = [Observation::new("last").episodes(["1"])];
+        assert_eq!(tenant.report(run, |_| None).unwrap().changed, 1);
+        host.close();
+        assert_eq!(tenant.forget(["1"]).unwrap_err().kind(), ErrorKind::Closed);
+        b.has("new", "last")
+    };
+    assert!((0..3).any(hands_over));
 }

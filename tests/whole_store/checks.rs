@@ -15,6 +15,36 @@ pub fn note_id(topic: usize) -> String {
     format!("note-{topic}")
 }
 
+/// Checks that the reads of a tenant leave the writer thread alone, and show nothing deleted. Call
+/// this first, because any other read may retract for them.
+pub fn check_tenant(
+    node: &Node,
+    tenant: usize,
+    oracle: &Oracle,
+    promises: &Promises,
+) -> Result<(), Error> {
+    node.machine().reader = Some((std::thread::current().id(), 0));
+    let reader = node.host().tenant(TENANTS[tenant])?;
+    let mut beliefs = reader.beliefs().to_vec();
+    let by_vector = reader.recall_vector(&[1.0; TOPICS + 1], 0.0, 100)?;
+    let hits = reader
+        .recall_text("said", 100)?
+        .into_iter()
+        .chain(by_vector);
+    beliefs.extend(hits.map(|hit| hit.belief).chain(reader.belief("topic-0")));
+    let (_, jobs) = node.machine().reader.take().unwrap();
+    assert_eq!(jobs, 0, "{node}: a read has queued a job");
+
+    let shown = format!("{beliefs:?}");
+    let served = beliefs.iter().flat_map(|belief| belief.episodes());
+    let served: BTreeSet<_> = served.map(|id| number_of(id.as_str())).collect();
+    let mut promises = oracle.binding(promises, tenant);
+    // A tenant with an unapplied erasure serves nothing.
+    promises.retain(|(promise, _)| *promise != Promise::Kept || !beliefs.is_empty());
+    assert_kept(node, oracle, promises, &served, &[shown]);
+    Ok(())
+}
+
 /// Checks the promises about reads.
 pub fn check_reads(
     node: &Node,
@@ -36,7 +66,25 @@ pub fn check_reads(
         served.extend(episodes.map(|id| number_of(id.as_str())));
     }
 
-    for (promise, episode) in oracle.binding(promises, tenant) {
+    assert_kept(
+        node,
+        oracle,
+        oracle.binding(promises, tenant),
+        &served,
+        &reads,
+    );
+    Ok(())
+}
+
+/// Compares promises with the episodes that are `served`, and with the text of some `reads`.
+fn assert_kept(
+    node: &Node,
+    oracle: &Oracle,
+    promises: Promises,
+    served: &BTreeSet<usize>,
+    reads: &[String],
+) {
+    for (promise, episode) in promises {
         let shows = |text: String| reads.iter().any(|read| read.contains(&text));
         let is_quoted = matches!(oracle.episodes[episode].subject, Subject::Topic(_));
         let is_broken = match promise {
@@ -51,7 +99,6 @@ pub fn check_reads(
             reads.join("\n")
         );
     }
-    Ok(())
 }
 
 /// Returns the result of each kind of read. They take turns to come first, because one read can
@@ -142,6 +189,11 @@ pub fn check_dump(node: &Node) -> Result<(), Error> {
 
 /// What synced nodes must agree on: the beliefs that a tenant serves, and the roots of its spaces.
 pub fn summary(node: &Node, tenant: usize) -> String {
+    // Reading the roots does the background work of the host.
+    let space = node.space(tenant).unwrap();
+    let tombstones = space.replication().tombstones().unwrap().unwrap();
+    let roots = [space, tombstones].map(|space| space.replication().root().unwrap());
+
     let beliefs = node.host().tenant(TENANTS[tenant]).unwrap().beliefs();
     let beliefs = beliefs.iter().map(|belief| {
         let episodes: BTreeSet<_> = belief.episodes().collect();
@@ -153,8 +205,5 @@ pub fn summary(node: &Node, tenant: usize) -> String {
             episodes,
         )
     });
-    let space = node.space(tenant).unwrap();
-    let tombstones = space.replication().tombstones().unwrap().unwrap();
-    let roots = [space, tombstones].map(|space| space.replication().root().unwrap());
     format!("{roots:?} {:?}", beliefs.collect::<Vec<_>>())
 }

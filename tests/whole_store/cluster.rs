@@ -12,7 +12,7 @@ use consilience::{Error, ErrorKind, ErrorReason};
 use itertools::{Itertools, iproduct};
 use tempfile::TempDir;
 
-use super::checks::{check_dump, check_files, check_reads, summary};
+use super::checks::{check_dump, check_files, check_reads, check_tenant, summary};
 use super::node::Node;
 use super::oracle::{Oracle, Promise, Promises, REMOVALS, Subject};
 use super::plan::{Action, NODES, Step, TENANTS};
@@ -117,6 +117,10 @@ impl Cluster {
             }
             ErrorKind::Busy => is_failing || self.nodes[node].was_full || self.has_damage,
             ErrorKind::Damaged => self.has_damage && action != Action::Check,
+            // An erasure cannot ask the configured peers for their confirmations.
+            ErrorKind::NotConnected => {
+                self.nodes[node].is_placed && !matches!(action, Action::Check | Action::Forget(_))
+            }
             ErrorKind::NotFound => action == Action::EraseTenant,
             _ => is_failing,
         }
@@ -136,6 +140,10 @@ impl Cluster {
             Action::EraseTenant => self.erase_tenant(node, tenant)?,
             Action::DropTenant => self.drop_tenant(node, tenant)?,
             Action::AddTenant(peer) => self.add_tenant(node, tenant, peer)?,
+            Action::Place => {
+                self.nodes[node].is_placed ^= true;
+                self.restart(node, |_| {});
+            }
             Action::Compact => self.nodes[node].store().maintenance().compact()?,
             Action::Dump => self.dump(node)?,
             Action::DumpSlowly(pace) => self.dump_slowly(node, pace),
@@ -225,6 +233,9 @@ impl Cluster {
         }
 
         for tenant in 0..TENANTS.len() {
+            check_tenant(node, tenant, &self.oracle, &self.promises[number])?;
+        }
+        for tenant in 0..TENANTS.len() {
             if !node.dropped.contains(&tenant) {
                 check_reads(node, tenant, &self.oracle, &self.promises[number])?;
             }
@@ -242,6 +253,9 @@ impl Cluster {
                 self.perform((node, 0, Action::Restart));
             }
             self.perform((node, 0, Action::Check));
+            if self.nodes[node].is_placed {
+                self.perform((node, 0, Action::Place));
+            }
         }
         for (node, tenant) in iproduct!(0..NODES, 0..TENANTS.len()) {
             self.perform((node, tenant, Action::AddTenant((node + 1) % NODES)));

@@ -1,9 +1,11 @@
 //! A host on real files, and the simulated machine under it.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::{self, ThreadId};
 use std::time::{Duration, SystemTime};
 
 use consilience::platform::environment::{self, Environment, Limit};
@@ -27,6 +29,10 @@ pub struct Machine {
     random: Random,
     /// A factor for all size limits.
     scale: usize,
+    /// Whether the host's background work runs, at times that the seed does not decide.
+    has_upkeep: bool,
+    /// The thread that is reading a tenant, and the jobs that it has queued for the writer.
+    pub reader: Option<(ThreadId, usize)>,
 }
 
 struct SharedMachine(Mutex<Machine>);
@@ -55,6 +61,16 @@ impl Environment for SharedMachine {
         Some(self.0.lock().unwrap().free? as u64)
     }
 
+    fn allows_upkeep(&self) -> bool {
+        self.0.lock().unwrap().has_upkeep
+    }
+
+    fn before_job(&self) {
+        if let Some((reader, jobs)) = &mut self.0.lock().unwrap().reader {
+            *jobs += usize::from(*reader == thread::current().id());
+        }
+    }
+
     fn before_log_change(&self, bytes: usize) -> io::Result<()> {
         let mut machine = self.0.lock().unwrap();
         if let Some(left) = &mut machine.changes_left {
@@ -74,6 +90,10 @@ pub struct Node {
     pub dropped: BTreeSet<usize>,
     /// Whether this process has had a full disk, after which it retries some work only later.
     pub was_full: bool,
+    /// Whether the settings name only the first tenant.
+    pub is_placed: bool,
+    /// The tenants whose spaces this process has created for manual writes.
+    created: RefCell<BTreeSet<usize>>,
     machine: Arc<SharedMachine>,
     host: Option<Host>,
 }
@@ -86,12 +106,16 @@ impl Node {
             changes_left: None,
             random: Random::new(seed),
             scale,
+            has_upkeep: seed.is_multiple_of(8),
+            reader: None,
         };
         let mut node = Self {
             directory,
             found: BTreeSet::new(),
             dropped: BTreeSet::new(),
             was_full: false,
+            is_placed: false,
+            created: RefCell::default(),
             machine: Arc::new(SharedMachine(machine.into())),
             host: None,
         };
@@ -113,10 +137,19 @@ impl Node {
         self.host().store()
     }
 
-    /// Opens a tenant first, as a server does, so that its space has a feed.
+    /// Returns the space of a tenant, with the feed that a first report would create.
     pub fn space(&self, tenant: usize) -> Result<Space, Error> {
-        self.host().tenant(TENANTS[tenant])?;
-        self.store().space(TENANTS[tenant])
+        let space = self.store().space(TENANTS[tenant])?;
+        if !self.created.borrow().contains(&tenant) {
+            space.feed("engram")?.by_meaning()?;
+            self.created.borrow_mut().insert(tenant);
+        }
+        Ok(space)
+    }
+
+    /// Whether the node syncs a tenant with its peers.
+    pub fn replicates(&self, tenant: usize) -> bool {
+        !self.dropped.contains(&tenant) && (tenant == 0 || !self.is_placed)
     }
 
     /// Whether a write may fail.
@@ -133,6 +166,15 @@ impl Node {
         settings.quote_episodes = true;
         let name = self.directory.file_name().unwrap().to_str().unwrap();
         self.host = Some(Host::open(&self.directory, name, &settings).unwrap());
+        self.created.take();
+
+        if self.is_placed {
+            // The node is in a cluster, but opens no port without its key.
+            settings.key_file = Some(self.directory.with_extension("key"));
+            settings.peers = vec!["127.0.0.1:1".into()];
+            settings.spaces = Some(vec![TENANTS[0].into()]);
+            self.store().cluster().connect_with(&settings).unwrap();
+        }
     }
 
     pub fn stop(&mut self) {

@@ -29,6 +29,8 @@ pub enum Action {
     DropTenant,
     /// Adds a dropped tenant again, and pulls it from a node.
     AddTenant(usize),
+    /// Restarts with settings that name only the first tenant, or all tenants again.
+    Place,
     Compact,
     Dump,
     /// Another process dumps the store, and the following steps happen between its lines.
@@ -55,7 +57,7 @@ pub enum Action {
 }
 
 /// One action of each kind, with its weight.
-fn actions(random: &mut Random, node: usize) -> [(Action, usize); 29] {
+fn actions(random: &mut Random, node: usize) -> [(Action, usize); 30] {
     let topic = usize::from(random.percent(25));
     let peer = (node + 1 + random.below(NODES - 1)) % NODES;
     let any = random.below(60);
@@ -74,6 +76,7 @@ fn actions(random: &mut Random, node: usize) -> [(Action, usize); 29] {
         (Action::EraseTenant, 1),
         (Action::DropTenant, 3),
         (Action::AddTenant(peer), 6),
+        (Action::Place, 2),
         (Action::Compact, 2),
         (Action::Dump, 1),
         (Action::DumpSlowly(any % 4), 2),

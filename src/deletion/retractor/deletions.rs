@@ -5,21 +5,19 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
+use super::sentinels::{Sentinels, changed};
 use crate::deletion::continuations::continuations;
-use crate::model::{Change, EpisodeId, PatternId, Quote, Snapshot, SpaceName};
+use crate::model::{Change, EpisodeId, PatternId, Quote, SpaceName};
 use crate::search::Search;
-use crate::tombstone::{Erased, ErasedHeader, space_of};
-use crate::writer::{Changes, Cursor, Result, Writer, random};
+use crate::tombstone::{Erased, space_of};
+use crate::writer::{Cursor, Result, Writer, random};
 
 pub struct Deletions {
     space: SpaceName,
-    tombstones: SpaceName,
-    sentinels: Snapshot,
+    sentinels: Arc<Sentinels>,
     erased: Arc<Erased>,
     cursor: Option<Cursor>,
-    tombstone_cursor: Option<Cursor>,
     /// The [`Erased::deleted_count`] for which all patterns have been checked or queued.
     covered_count: usize,
     queued: BTreeSet<PatternId>,
@@ -28,22 +26,16 @@ pub struct Deletions {
 }
 
 impl Deletions {
-    pub fn new(space: SpaceName, tombstones: SpaceName) -> Self {
+    pub fn new(space: SpaceName, sentinels: Arc<Sentinels>) -> Self {
         Self {
             space,
-            tombstones,
-            sentinels: Snapshot::default(),
+            sentinels,
             erased: Arc::default(),
             cursor: None,
-            tombstone_cursor: None,
             covered_count: 0,
             queued: BTreeSet::new(),
             unindexed: BTreeSet::new(),
         }
-    }
-
-    pub fn erased(&self) -> Arc<Erased> {
-        self.erased.clone()
     }
 
     /// Records `episodes` as deleted, and retracts them.
@@ -85,7 +77,7 @@ impl Deletions {
         let mut changed = changed(writer, &self.space, &mut cursor)?;
         // Of a large pattern that has only grown, the new episodes are all that needs a check.
         for (id, growth) in writer.growth(&self.space, &changed, checked_until) {
-            if self.space != self.tombstones && !self.erased.has_deleted_any(&growth.added) {
+            if self.space != self.sentinels.space && !self.erased.has_deleted_any(&growth.added) {
                 changed.remove(&id);
             }
         }
@@ -96,7 +88,7 @@ impl Deletions {
             return Ok(false);
         }
 
-        let is_main = self.tombstones == space_of(&self.space);
+        let is_main = self.sentinels.space == space_of(&self.space);
         let mut retractions = Vec::new();
         for id in &self.queued {
             self.unindexed.remove(id);
@@ -111,7 +103,7 @@ impl Deletions {
             if is_main && self.erased.is_baseless(&pattern) && !self.is_continued(id, writer)? {
                 writer.undo_if_without_episodes(self.space.clone(), id.clone())?;
             }
-            let is_tombstone = self.space == self.tombstones;
+            let is_tombstone = self.space == self.sentinels.space;
             let found =
                 self.erased
                     .retraction(id, &pattern.episodes, pattern.texts(), is_tombstone);
@@ -143,42 +135,20 @@ impl Deletions {
         Ok(false)
     }
 
-    pub fn read_sentinels(&mut self, writer: &Writer) -> Result<()> {
-        let mut cursor = self.tombstone_cursor;
-        let mut ids = changed(writer, &self.tombstones, &mut cursor)?;
-        ids.retain(|id| id.as_str().starts_with(ErasedHeader::ID));
-        if !ids.is_empty() {
-            for id in ids {
-                if let Some(sentinel) = writer.get_readable(&self.tombstones, &id)? {
-                    Arc::make_mut(&mut self.sentinels).insert(id, sentinel.into());
-                }
-            }
-            self.erased = Erased::read(&self.sentinels).into();
+    fn read_sentinels(&mut self, writer: &Writer) -> Result<()> {
+        let erased = self.sentinels.erased(writer)?;
+        if !Arc::ptr_eq(&erased, &self.erased) {
+            self.erased = erased;
             self.queued.append(&mut self.unindexed);
         }
-        self.tombstone_cursor = cursor;
         Ok(())
     }
 
     fn update_sentinels(&self, updates: Vec<Change>, writer: &Writer) -> Result<()> {
         if !updates.is_empty() {
             let updates: Vec<_> = updates.into_iter().map(|update| (update, 0)).collect();
-            writer.write(&self.tombstones, updates)?;
+            writer.write(&self.sentinels.space, updates)?;
         }
         Ok(())
-    }
-}
-
-/// Returns the patterns that have changed after `cursor`, or all of them if that is unknown.
-fn changed(
-    writer: &Writer,
-    space: &SpaceName,
-    cursor: &mut Option<Cursor>,
-) -> Result<BTreeSet<PatternId>> {
-    match Changes::collect(cursor, |cursor| {
-        writer.changes(space, cursor, Duration::ZERO)
-    })? {
-        Some(changed) => Ok(changed),
-        None => Ok(writer.all_ids(space)?.into_iter().collect()),
     }
 }

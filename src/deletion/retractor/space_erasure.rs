@@ -73,41 +73,66 @@ pub fn record(writer: &Writer, space: &SpaceName, batch: EngineWrites) -> Result
     write(writer, space, obsolete, [row].into())
 }
 
-/// Undoes the writes that have missed the erasure at `time`, and returns its cutoff on this node.
-pub fn apply(writer: &Writer, space: &SpaceName, time: u64) -> Result<SpaceErasure> {
-    let rows = read(writer, space)?;
-    let mut obsolete = BTreeSet::new();
-    let mut cutoff = time.min(milliseconds(environment::now()));
-    for row in &rows {
-        if let Some([erasure, saved]) = parse(row, "cutoff-") {
-            if erasure == time {
-                cutoff = cutoff.min(saved);
+/// The work that remains for this node after an erasure.
+pub struct Plan {
+    pub erasure: SpaceErasure,
+    /// The actors whose writes have missed the erasure.
+    actors: BTreeSet<Actor>,
+    removed_rows: BTreeSet<EpisodeId>,
+    added_rows: BTreeSet<EpisodeId>,
+}
+
+impl Plan {
+    /// Compares the records of `space` with its erasure at `time`. Writes nothing.
+    pub fn new(writer: &Writer, space: &SpaceName, time: u64) -> Result<Self> {
+        let rows = read(writer, space)?;
+        let mut obsolete = BTreeSet::new();
+        let mut cutoff = time.min(milliseconds(environment::now()));
+        for row in &rows {
+            if let Some([erasure, saved]) = parse(row, "cutoff-") {
+                if erasure == time {
+                    cutoff = cutoff.min(saved);
+                }
+                obsolete.insert(row.clone());
             }
-            obsolete.insert(row.clone());
         }
-    }
-    let mut added = BTreeSet::new();
-    if cutoff < time {
-        added.insert(EpisodeId::new(&format!("cutoff-{time}-{cutoff}"))?);
+        let mut added = BTreeSet::new();
+        if cutoff < time {
+            added.insert(EpisodeId::new(&format!("cutoff-{time}-{cutoff}"))?);
+        }
+
+        let mut actors = BTreeSet::new();
+        for row in &rows {
+            if let Some([actor, oldest, known]) = parse(row, "writes-")
+                && known != time
+                && oldest <= cutoff
+            {
+                actors.insert(Actor(actor));
+                obsolete.insert(row.clone());
+            }
+        }
+
+        debug_assert!(cutoff <= time);
+        Ok(Self {
+            erasure: SpaceErasure { time, cutoff },
+            actors,
+            removed_rows: &obsolete - &added,
+            added_rows: &added - &rows,
+        })
     }
 
-    let mut actors = BTreeSet::new();
-    for row in &rows {
-        if let Some([actor, oldest, known]) = parse(row, "writes-")
-            && known != time
-            && oldest <= cutoff
-        {
-            actors.insert(Actor(actor));
-            obsolete.insert(row.clone());
-        }
-    }
-    if !actors.is_empty() {
-        undo(writer, space, &actors)?;
+    pub fn undoes_writes(&self) -> bool {
+        !self.actors.is_empty()
     }
 
-    write(writer, space, &obsolete - &added, &added - &rows)?;
-    debug_assert!(cutoff <= time);
-    Ok(SpaceErasure { time, cutoff })
+    /// Undoes the writes, and saves the cutoff.
+    pub fn apply(self, writer: &Writer, space: &SpaceName) -> Result<SpaceErasure> {
+        if self.undoes_writes() {
+            undo(writer, space, &self.actors)?;
+        }
+        write(writer, space, self.removed_rows, self.added_rows)?;
+        Ok(self.erasure)
+    }
 }
 
 /// Also clears the records of the feeds, so that their next reports restore the later episodes.

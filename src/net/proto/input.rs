@@ -77,6 +77,13 @@ pub enum Input {
     Incompatible(PeerId),
     /// The peer does not support gossip.
     GossipUnsupported(PeerId),
+    /// The peer has joined or left the gossip topic of all spaces.
+    SharedTopic {
+        /// The peer.
+        peer: PeerId,
+        /// Whether it has joined.
+        is_subscribed: bool,
+    },
     /// The peer has described itself.
     Hello(PeerId, Hello),
     /// The peer has sent a control message.

@@ -12,7 +12,7 @@ use super::input::{Connected, StoredSpaces};
 use super::links::configured::Configured;
 use super::links::dialing::Dialer;
 use super::links::overlay::DEGREE_MAX;
-use super::links::peer::Peer;
+use super::links::peer::{GossipUse, Peer};
 use super::links::peers::Peers;
 use super::membership::admission::{Decisions, Rules};
 use super::membership::clone_detection::Clones;
@@ -480,6 +480,17 @@ impl Node {
         if has_new_spaces {
             self.spaces.reschedule(id, &self.cluster, cx);
             self.spaces.create_missing(cx);
+        }
+    }
+
+    pub fn on_shared_topic(&mut self, id: PeerId, is_subscribed: bool, cx: &Context) {
+        if let Some(peer) = self.cluster.peers.get_mut(&id) {
+            peer.gossip = if is_subscribed {
+                GossipUse::SharedTopic
+            } else {
+                GossipUse::OwnTopics
+            };
+            self.spaces.reschedule(id, &self.cluster, cx);
         }
     }
 

@@ -13,7 +13,7 @@ use super::context::Context;
 use super::ids::{ConnectionId, DialId};
 use super::input::{Connected, Counterpart, Encounter, Input, JobResult};
 use super::links::dialing::{DialResult, Dialer};
-use super::links::peer::Peer;
+use super::links::peer::{GossipUse, Peer};
 use super::membership::admission::Rules;
 use super::membership::clone_detection;
 use super::membership::heartbeat::Heartbeats;
@@ -121,6 +121,16 @@ impl State {
     /// The state of each space on this node, and the number of its replicas.
     pub fn placement(&self, now: Now) -> Vec<SpacePlacement> {
         replicas::list(&self.node, now)
+    }
+
+    /// The spaces that should replicate and do not, each with the limit that prevents it.
+    pub fn stranded_spaces(&self, now: Now) -> BTreeMap<SpaceName, Option<String>> {
+        replicas::stranded(&self.node, now)
+    }
+
+    /// Whether this node knows of other nodes, but does not replicate `space`.
+    pub fn keeps_local(&self, space: &SpaceName, now: Now) -> bool {
+        replicas::keeps_local(space, &self.node, now)
     }
 
     /// Whether changes to `space` may be sent to other nodes.
@@ -260,9 +270,13 @@ impl State {
             }
             Input::GossipUnsupported(peer) => {
                 if let Some(peer) = peers.get_mut(&peer) {
-                    peer.is_without_gossip = true;
+                    peer.gossip = GossipUse::Unsupported;
                 }
             }
+            Input::SharedTopic {
+                peer,
+                is_subscribed,
+            } => node.on_shared_topic(peer, is_subscribed, cx),
             Input::Hello(peer, hello) => node.on_hello(peer, hello, cx),
             Input::Control(peer, message) => self.on_control(peer, message),
             Input::NotSent(peer, message) => match message {

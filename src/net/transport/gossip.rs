@@ -150,6 +150,20 @@ impl Gossip {
         }
     }
 
+    /// Reports that a peer has joined or left `topic`, if that is the shared one.
+    pub fn on_subscription(
+        &self,
+        peer: PeerId,
+        topic: &TopicHash,
+        is_subscribed: bool,
+    ) -> Option<Input> {
+        let shared = self.key.as_ref()?.shared_topic(self.shared.writer.format());
+        (topic.as_str() == shared).then_some(Input::SharedTopic {
+            peer,
+            is_subscribed,
+        })
+    }
+
     /// Waits until there are commits to publish. Cancel safe.
     pub async fn has_commits(&self) {
         if let Some(last) = self

@@ -81,11 +81,13 @@ pub fn write_at(file: &File, bytes: &[u8], position: u64) -> io::Result<usize> {
 
 /// Syncs the data and metadata of a file.
 pub fn sync_file(file: &File) -> io::Result<()> {
+    crate::platform::environment::before_sync();
     or_fallback(file.sync_all(), || Ok(fsync(file)?))
 }
 
 /// Syncs the data of a file.
 pub fn sync_data(file: &File) -> io::Result<()> {
+    crate::platform::environment::before_sync();
     or_fallback(file.sync_data(), || Ok(fsync(file)?))
 }
 

@@ -119,11 +119,13 @@ pub fn write_at(file: &File, bytes: &[u8], position: u64) -> io::Result<usize> {
 
 /// Syncs the data and metadata of a file that is open for writing.
 pub fn sync_file(file: &File) -> io::Result<()> {
+    crate::platform::environment::before_sync();
     file.sync_all()
 }
 
 /// Syncs the data of a file that is open for writing.
 pub fn sync_data(file: &File) -> io::Result<()> {
+    crate::platform::environment::before_sync();
     file.sync_data()
 }
 

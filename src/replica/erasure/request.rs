@@ -176,6 +176,19 @@ pub trait ErasureIo {
         space: &SpaceName,
         read: impl Fn(&AnyReplica) -> Result<T> + Send + 'static,
     ) -> Result<Option<T>, Self::Error>;
+    /// Like [`Self::read`] for each of `spaces`, which a store can do in one job.
+    fn read_each<T: Send + 'static>(
+        &mut self,
+        spaces: Vec<SpaceName>,
+        read: impl Fn(&SpaceName, &AnyReplica) -> Result<T> + Clone + Send + 'static,
+    ) -> Result<Vec<T>, Self::Error> {
+        let mut results = Vec::new();
+        for space in spaces {
+            let read = read.clone();
+            results.extend(self.read(&space.clone(), move |replica| read(&space, replica))?);
+        }
+        Ok(results)
+    }
     /// Applies changes atomically, and creates the space if it is missing.
     fn write(&mut self, space: &SpaceName, changes: Vec<Change>) -> Result<(), Self::Error>;
     /// Returns the space and generation of each dropped replica that may still be in the log, in

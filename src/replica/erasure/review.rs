@@ -14,9 +14,10 @@
 //!
 //! Writes do not change the stamp, so they never cause another rewrite.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use super::request::{ALL_PATTERNS, Erasure, ErasureIo, RETENTION_SECS, WHOLE_SPACE};
@@ -245,21 +246,29 @@ fn review<I: ErasureIo>(io: &mut I, held: Vec<Held>) -> Result<Vec<Reviewed>, I:
         }
     };
     let mut stamps: Vec<_> = erasures.iter().map(seed).map(Some).collect();
+    let mut concerned = BTreeMap::new();
     for space in io.spaces() {
         let name = Erasure::space_digest(&space);
-        let concerned = (0..erasures.len()).filter(|at| erasures[*at].concerns(name));
-        let concerned: Vec<usize> = concerned.collect();
-        if concerned.is_empty() || space.is_local() && !space.is_of_removed() {
-            continue;
+        let requests: Vec<_> = erasures
+            .iter()
+            .positions(|erasure| erasure.concerns(name))
+            .collect();
+        if !requests.is_empty() && (!space.is_local() || space.is_of_removed()) {
+            concerned.insert(space, (name, requests));
         }
+    }
 
-        let erasures = erasures.clone();
-        let read = move |replica: &AnyReplica| {
-            let standing = |at: usize| Ok((at, replica.standing(name, &erasures[at])?));
-            concerned.iter().copied().map(standing).collect()
-        };
-        let standings: Option<Vec<_>> = io.read(&space, read)?;
-        for (at, standing) in standings.unwrap_or_default() {
+    let spaces = concerned.keys().cloned().collect();
+    let read = move |space: &SpaceName, replica: &AnyReplica| {
+        let (name, requests) = &concerned[space];
+        let standing = |&at: &usize| Ok((at, *name, replica.standing(*name, &erasures[at])?));
+        requests
+            .iter()
+            .map(standing)
+            .collect::<error::Result<Vec<_>>>()
+    };
+    for standings in io.read_each(spaces, read)? {
+        for (at, name, standing) in standings {
             let parts = stamps[at].zip(standing);
             stamps[at] = parts.map(|(stamp, standing)| digest(&encode(&(stamp, name, standing))));
         }

@@ -9,7 +9,7 @@ use std::fs;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use serde::{Deserialize, Serialize};
@@ -109,9 +109,7 @@ const PREALLOCATE_BYTES: usize = 256 * 1024;
 /// zeros are truncated like a torn write.
 #[derive(Default)]
 struct Tail {
-    /// The end of the records.
-    end: Position,
-    /// The end of the zeros after them.
+    /// The end of the zeros after the records.
     preallocated_end: Position,
     small_writes: u32,
     /// Whether this process has synced the log. One that was killed may have left a write that is
@@ -156,6 +154,9 @@ struct LogStamp {
 /// Log files in a dedicated directory, each named after its start position.
 pub struct LogDirectory {
     segments: Segments,
+    /// The end of the records. Changes only while `tail` is locked.
+    end: AtomicU64,
+    /// Held across syncs, so readers must not lock it.
     tail: Mutex<Tail>,
     is_read_only: bool,
     /// Whether the directory should have had a file when it was opened, but had none.
@@ -201,7 +202,6 @@ impl LogDirectory {
 
         let end = last.map_or(0, |(start, length)| start + length);
         let tail = Mutex::new(Tail {
-            end,
             preallocated_end: end,
             ..Tail::default()
         });
@@ -210,6 +210,7 @@ impl LogDirectory {
         let raise_format = Box::new(|_| Ok(())) as _;
         Ok(Self {
             segments,
+            end: end.into(),
             tail,
             is_read_only,
             has_lost_all_files: false,
@@ -232,11 +233,15 @@ impl LogDirectory {
         Ok(self)
     }
 
+    fn end(&self) -> Position {
+        self.end.load(Ordering::Acquire)
+    }
+
     /// Makes the writes of earlier processes durable, before anything refers to their end.
     fn sync_inherited_writes(&self) -> io::Result<()> {
         let mut tail = lock(&self.tail);
-        if !tail.is_synced && tail.end > 0 {
-            platform::sync_data(&self.segments.writable(tail.end)?.1)?;
+        if !tail.is_synced && self.end() > 0 {
+            platform::sync_data(&self.segments.writable(self.end())?.1)?;
             tail.is_synced = true;
         }
         Ok(())
@@ -270,10 +275,10 @@ impl LogDirectory {
     /// Truncates the preallocated zeros.
     fn trim(&self) -> io::Result<()> {
         let mut tail = lock(&self.tail);
-        if tail.preallocated_end > tail.end {
-            let (start, file) = self.segments.writable(tail.end)?;
-            file.set_len(tail.end - start)?;
-            tail.preallocated_end = tail.end;
+        if tail.preallocated_end > self.end() {
+            let (start, file) = self.segments.writable(self.end())?;
+            file.set_len(self.end() - start)?;
+            tail.preallocated_end = self.end();
         }
         Ok(())
     }
@@ -292,7 +297,7 @@ impl LogDirectory {
 
 impl Files for LogDirectory {
     fn list(&self) -> io::Result<BTreeMap<Position, u64>> {
-        let end = lock(&self.tail).end;
+        let end = self.end();
         let mut lengths = self.segments.lengths()?;
         for (start, length) in &mut lengths {
             *length = end.saturating_sub(*start).min(*length);
@@ -310,7 +315,7 @@ impl Files for LogDirectory {
         self.sync_inherited_writes()?;
         self.segments.create(start)?;
         let mut tail = lock(&self.tail);
-        tail.end = start;
+        self.end.store(start, Ordering::Release);
         tail.preallocated_end = start;
         Ok(())
     }
@@ -361,7 +366,7 @@ impl Files for LogDirectory {
         platform::write_all_at(&file, bytes, at - start)?;
         platform::sync_data(&file)?;
         self.check_not_replaced()?;
-        tail.end = end;
+        self.end.store(end, Ordering::Release);
         tail.is_synced = true;
         drop(tail);
 
@@ -404,7 +409,7 @@ impl Files for LogDirectory {
         let (start, file) = self.segments.writable(at)?;
         let mut tail = lock(&self.tail);
         file.set_len(at - start)?;
-        tail.end = at;
+        self.end.store(at, Ordering::Release);
         tail.preallocated_end = at;
         platform::sync_file(&file)
     }
@@ -429,7 +434,7 @@ impl Files for LogDirectory {
         platform::pin_change_time(&self.segments.writable(Position::MAX)?.1)?;
         let mut log = self.stamp()?;
         // Another program may have truncated the file.
-        log.length = lock(&self.tail).end - log.start;
+        log.length = self.end() - log.start;
         self.write_marker(&ShutdownMarker { log, content })
     }
 

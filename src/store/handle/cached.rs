@@ -16,6 +16,8 @@ pub struct View {
     /// `patterns` reflects all changes before this cursor.
     pub cursor: Option<Cursor>,
     pub patterns: Snapshot,
+    /// The number of deleted episodes for which `patterns` has been redacted.
+    pub deleted_count: usize,
     /// The beliefs derived from `patterns`, built on first use.
     pub belief_cache: Option<BeliefCache>,
 }

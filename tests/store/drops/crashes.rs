@@ -74,7 +74,10 @@ fn a_crash_at_any_point_of_a_drop_leaves_the_space_whole_or_gone() {
         if length < after {
             assert_eq!(ids(&writer, "s").len(), 2);
             assert!(spaces.iter().all(|space| writer.spaces().contains(space)));
-            assert_eq!(writer.awaits_tombstones(name("s")), Ok(false));
+            assert_eq!(
+                writer.awaits_tombstones(name("s"), consilience::writer::ReadMode::MayWrite),
+                Ok(false)
+            );
             cite(&writer, "s", "d").expect("the fence is gone");
         } else {
             assert_dropped(writer.create_space(&name("s")));

@@ -205,7 +205,13 @@ impl Cluster {
         };
         self.oracle.waive(&[Kept], &[episode]);
         let host = self.nodes[node].host();
-        if host.tenant(TENANTS[tenant])?.forget([id_of(episode)])? {
+        let spreads = host.tenant(TENANTS[tenant])?.forget([id_of(episode)])?;
+        assert_eq!(
+            spreads,
+            self.nodes[node].replicates(tenant),
+            "forget has the wrong result"
+        );
+        if !self.nodes[node].dropped.contains(&tenant) {
             self.promise(node, &[Forgotten], &[episode]);
         }
         Ok(())

@@ -24,7 +24,7 @@ impl Cluster {
     fn both_have(&self, nodes: [usize; 2], tenant: usize) -> bool {
         nodes
             .iter()
-            .all(|node| !self.nodes[*node].dropped.contains(&tenant))
+            .all(|node| self.nodes[*node].replicates(tenant))
     }
 
     pub(super) fn pull(&mut self, node: usize, peer: usize) -> Result {

@@ -64,7 +64,7 @@ pub struct Peer {
     pub arrivals: Arrivals,
     /// How many of this node's writes since its start the peer is known to have.
     pub confirmed_writes: u64,
-    pub is_without_gossip: bool,
+    pub gossip: GossipUse,
     pub needs_upgrade: bool,
 
     // Reset when the last connection ends.
@@ -104,6 +104,15 @@ pub struct Link {
     /// The announcements that the peer's placement summary lists and this node has yet to receive.
     /// `None` until that summary arrives.
     pub awaited_announcements: Option<BTreeSet<NodeKey>>,
+}
+
+/// How a peer receives gossip.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub enum GossipUse {
+    Unsupported,
+    #[default]
+    OwnTopics,
+    SharedTopic,
 }
 
 impl Peer {
@@ -322,7 +331,7 @@ impl Peer {
     /// Ends the link after the last connection has closed. `missing_events` counts both sides.
     pub fn unlink(&mut self, missing_events: u64, now: Now) -> Option<Link> {
         self.hello = None;
-        self.is_without_gossip = false;
+        self.gossip = GossipUse::default();
         let was_in_sync = mem::take(&mut self.was_in_sync);
 
         let link = self.link.take()?;

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::SpaceName;
 use crate::net::proto::cluster::{Cluster, KnownNode};
+use crate::net::proto::links::peer::Peer;
 use crate::net::proto::membership::status::{is_gone, is_reachable};
 use crate::net::proto::node::Node;
 use crate::net::proto::time::Now;
-use crate::net::proto::wire::{EVERYTHING, SpaceSet, space_key};
+use crate::net::proto::wire::{EVERYTHING, SPACES_MAX, SpaceSet, space_key};
 use crate::process::{PlacementState, SpacePlacement};
 
 /// The placement of every space that this node stores, selects, or has paused or dropped.
@@ -57,6 +58,46 @@ pub fn list(node: &Node, now: Now) -> Vec<SpacePlacement> {
 
     let placements = placements.into_values();
     placements.map(|(_, placement)| placement).collect()
+}
+
+/// The application spaces that are over this node's limit, or that this node and a neighbor should
+/// both offer and do not. Each comes with the limit that is the cause, if there is one.
+pub fn stranded(node: &Node, now: Now) -> BTreeMap<SpaceName, Option<String>> {
+    let Node {
+        cluster, spaces, ..
+    } = node;
+    let mut stranded = BTreeMap::new();
+    for id in cluster.peers.select(Peer::is_linked) {
+        let neighbor = cluster.node(id);
+        let limit = spaces.limit_problem(&neighbor);
+        for space in spaces.absent(&neighbor) {
+            if !space.is_local() && !spaces.awaits_turn(space) {
+                let cause: &mut Option<_> = stranded.entry(space.clone()).or_default();
+                *cause = cause.take().or_else(|| limit.clone());
+            }
+        }
+    }
+
+    if is_in_cluster(node, now) {
+        for space in spaces.stored() {
+            if !space.is_local() && spaces.is_over_limit(space) {
+                let limit = format!("a node replicates at most {SPACES_MAX} spaces");
+                stranded.insert(space.clone(), Some(limit));
+            }
+        }
+    }
+    stranded
+}
+
+pub fn keeps_local(space: &SpaceName, node: &Node, now: Now) -> bool {
+    !is_replicated(space, node) && is_in_cluster(node, now)
+}
+
+/// Whether the node knows another member, or is configured with one.
+fn is_in_cluster(node: &Node, now: Now) -> bool {
+    let cluster = &node.cluster;
+    let is_member = |other: KnownNode<'_>| cluster.peers.rules().allows(&other.id, now.instant);
+    cluster.nodes().any(is_member) || !node.dialer.configured.others(cluster).is_empty()
 }
 
 fn state(space: &SpaceName, node: &Node) -> PlacementState {

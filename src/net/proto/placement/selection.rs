@@ -53,6 +53,13 @@ impl Selection {
         self.limit().is_none() && self.listed.is_empty()
     }
 
+    /// Whether all spaces are selected, except for few compared to the number that is `offered`.
+    /// Receiving the exceptions then costs less than pulling the others.
+    pub fn is_nearly_everything(&self, offered: usize) -> bool {
+        // An application space is usually offered together with its tombstones.
+        self.limit().is_none() && 2 * self.listed.len() <= offered
+    }
+
     /// The value for [`NodeInfo::spaces`](crate::net::proto::wire::NodeInfo::spaces).
     pub fn group(&self) -> u64 {
         let listed: BTreeSet<_> = self.listed.iter().cloned().chain(self.settings()).collect();

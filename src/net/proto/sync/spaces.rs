@@ -24,6 +24,7 @@ use crate::net::proto::backoff::jitter;
 use crate::net::proto::cluster::Cluster;
 use crate::net::proto::context::{Context, Safeguard};
 use crate::net::proto::input::{Polled, PullResult, Pulled, StoredSpaces, Transfer};
+use crate::net::proto::links::peer::GossipUse;
 use crate::net::proto::output::Action;
 use crate::net::proto::placement::selection::Selection;
 use crate::net::proto::wire::{
@@ -95,7 +96,7 @@ struct Unmatched {
     is_full: bool,
     /// Whether its hello suggests that further spaces are waiting for their turn.
     may_rotate: bool,
-    /// The gossip that it receives, according to its hello.
+    /// The gossip that it receives.
     subscription: Subscription,
 }
 
@@ -286,8 +287,9 @@ impl Spaces {
         let mut spaces = self.offered.iter().cloned().collect();
         self.withheld = withhold_from_earlier(&mut spaces).into_iter().collect();
 
-        self.subscription = Subscription::new(&self.offered, self.selection.is_everything())
-            .without(&self.draining);
+        let accepts_shared = self.selection.is_nearly_everything(self.offered.len());
+        self.subscription =
+            Subscription::new(&self.offered, accepts_shared).without(&self.draining);
         cx.network(Action::Subscribe(self.subscription.clone()));
         self.set_hello(cluster, cx);
         for (peer, _) in cluster.peers.iter() {
@@ -364,7 +366,8 @@ impl Spaces {
 
             if own_topic.is_none() || their_topic.is_none() && local_events > 0 {
                 Urgency::Within(UNSUBSCRIBED_DELAY)
-            } else if is_gossip && their_topic == own_topic && !peer.is_without_gossip {
+            } else if is_gossip && their_topic == own_topic && peer.gossip != GossipUse::Unsupported
+            {
                 Urgency::Check(jitter(CHECK_INTERVAL, cx.jitter()))
             } else {
                 // Gossip is not forwarded from one kind of topic to the other.
@@ -481,7 +484,7 @@ impl Spaces {
                 .link()
                 .is_some_and(|link| cx.now.since(link.opened) > SUBSCRIBE_TIMEOUT);
             let shares_space = self.session(id).is_some_and(|session| !session.is_empty());
-            if is_overdue && shares_space && !peer.is_without_gossip {
+            if is_overdue && shares_space && peer.gossip != GossipUse::Unsupported {
                 expected.push(*id);
             }
         }

@@ -2,12 +2,12 @@
 //!
 //! Gossipsub visits every topic in each of its heartbeats, so a subscription costs time even while
 //! its space is idle. A node therefore has at most [`SUBSCRIBED_MAX`] topics for single spaces. If
-//! it has more spaces and selects all, it uses the **shared topic**, which carries every space.
-//! A node that selects only some would receive all the others there, so it keeps a topic for each
+//! it has more spaces and selects all but a few, it uses the **shared topic**, which carries every
+//! space. Any other node would receive too many unwanted spaces there, so it keeps a topic for each
 //! of its first spaces. Pulls deliver the events of the rest.
 //!
-//! An author publishes on both kinds of topic. The choice depends only on a node's hello, so its
-//! neighbors know what it receives.
+//! An author publishes on both kinds of topic. Neighbors know what a node receives from its hello,
+//! and from whether it has subscribed to the shared topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,8 +44,8 @@ pub struct Subscription(BTreeMap<SpaceName, Topic>);
 
 impl Subscription {
     /// The subscription of a node that offers these spaces.
-    pub fn new(offered: &BTreeSet<SpaceName>, selects_all: bool) -> Self {
-        if offered.len() > SUBSCRIBED_MAX && selects_all {
+    pub fn new(offered: &BTreeSet<SpaceName>, accepts_shared: bool) -> Self {
+        if offered.len() > SUBSCRIBED_MAX && accepts_shared {
             let topic = |space: &SpaceName| {
                 if Topic::all_for(space).contains(&Topic::Shared) {
                     (space.clone(), Topic::Shared)

@@ -13,6 +13,7 @@ use crate::model::SpaceName;
 use crate::net::proto::cluster::{Cluster, KnownNode};
 use crate::net::proto::context::Context;
 use crate::net::proto::input::{PullResult, Pulled};
+use crate::net::proto::links::peer::GossipUse;
 use crate::net::proto::output::Job;
 use crate::net::proto::sync::offer::{Precedence, precedence};
 use crate::net::proto::sync::topics::Subscription;
@@ -65,6 +66,8 @@ impl Spaces {
         delivered.retain(|space| self.allocation.dormant.contains(space));
         let may_rotate = theirs.len() >= OFFERED_MAX / 2 || !delivered.is_subset(&theirs);
 
+        let accepts_shared =
+            hello.all_spaces || cluster.node(peer).peer.gossip == GossipUse::SharedTopic;
         let unmatched = Unmatched {
             here: here.map(|(space, key)| (space.clone(), *key)).collect(),
             there: there.cloned().collect(),
@@ -72,7 +75,7 @@ impl Spaces {
             delivered,
             is_full: theirs.iter().filter(|space| !space.is_local()).count() >= SPACES_MAX,
             may_rotate,
-            subscription: Subscription::new(&theirs, hello.all_spaces),
+            subscription: Subscription::new(&theirs, accepts_shared),
         };
         self.unmatched.insert(peer, unmatched);
         self.is_rotation_due = true;

@@ -1,0 +1,107 @@
+//! A copy in memory of the deletions and erasures that one tombstone space records. Loading them
+//! writes nothing.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::model::{PatternId, Snapshot, SpaceName};
+use crate::replica::Position;
+use crate::tombstone::{Erased, ErasedHeader};
+use crate::writer::{Changes, Cursor, Result, Writer, lock};
+
+pub struct Sentinels {
+    /// The tombstone space, which may not exist.
+    pub space: SpaceName,
+    loaded: Mutex<Loaded>,
+}
+
+#[derive(Default)]
+struct Loaded {
+    /// The number of the space, which changes when it is dropped and added again.
+    number: u16,
+    /// The ends of the space and of its local writes when `header` was read.
+    read_at: Option<(Position, Position)>,
+    header: ErasedHeader,
+    /// `patterns` and `erased` reflect all changes before this cursor.
+    cursor: Option<Cursor>,
+    patterns: Snapshot,
+    erased: Arc<Erased>,
+}
+
+impl Sentinels {
+    pub fn new(space: SpaceName) -> Self {
+        Self {
+            space,
+            loaded: Mutex::default(),
+        }
+    }
+
+    /// Returns the current header, and brings [`Self::deleted`] up to date.
+    pub fn load(&self, writer: &Writer) -> Result<ErasedHeader> {
+        let mut loaded = lock(&self.loaded);
+        let Some(view) = writer.space(&self.space) else {
+            return Ok(ErasedHeader::default());
+        };
+        if loaded.number != view.number {
+            *loaded = Loaded::default();
+            loaded.number = view.number;
+        }
+
+        let ends = Some((view.end, view.written_until));
+        if loaded.read_at != ends {
+            let header = writer.get_readable(&self.space, &PatternId::new(ErasedHeader::ID)?)?;
+            loaded.header = ErasedHeader::read(header.as_ref());
+            if loaded.header.has_deletions {
+                loaded.read_changes(writer, &self.space)?;
+            }
+            loaded.read_at = ends;
+        }
+        Ok(loaded.header.clone())
+    }
+
+    /// Returns the episodes that were loaded last, or `None` if none of them is deleted.
+    pub fn deleted(&self) -> Option<Arc<Erased>> {
+        let loaded = lock(&self.loaded);
+        loaded.header.has_deletions.then(|| loaded.erased.clone())
+    }
+
+    /// Loads the erased and deleted episodes. Returns the same `Arc` until a sentinel changes.
+    pub fn erased(&self, writer: &Writer) -> Result<Arc<Erased>> {
+        let mut loaded = lock(&self.loaded);
+        loaded.read_changes(writer, &self.space)?;
+        Ok(loaded.erased.clone())
+    }
+}
+
+impl Loaded {
+    fn read_changes(&mut self, writer: &Writer, space: &SpaceName) -> Result<()> {
+        let mut cursor = self.cursor;
+        let mut ids = changed(writer, space, &mut cursor)?;
+        ids.retain(|id| id.as_str().starts_with(ErasedHeader::ID));
+        if !ids.is_empty() {
+            for id in ids {
+                if let Some(sentinel) = writer.get_readable(space, &id)? {
+                    Arc::make_mut(&mut self.patterns).insert(id, sentinel.into());
+                }
+            }
+            self.erased = Erased::read(&self.patterns).into();
+        }
+        self.cursor = cursor;
+        Ok(())
+    }
+}
+
+/// Returns the patterns that have changed after `cursor`, or all of them if that is unknown.
+pub fn changed(
+    writer: &Writer,
+    space: &SpaceName,
+    cursor: &mut Option<Cursor>,
+) -> Result<BTreeSet<PatternId>> {
+    match Changes::collect(cursor, |cursor| {
+        writer.changes(space, cursor, Duration::ZERO)
+    })? {
+        Some(changed) => Ok(changed),
+        None => Ok(writer.all_ids(space)?.into_iter().collect()),
+    }
+}

@@ -46,7 +46,7 @@ PROGRAMS = {
     "engram/beliefs.rs": "",
     "engram/year.rs": "",
     "engram/tenants.py": "",
-    "engram/feed.rs": "",
+    "engram/host.rs": "",
 }
 
 
@@ -118,14 +118,9 @@ RATIOS = {
         Ratio("Engram's tenants: bytes written", "written per update, KB", "run 400"),
         Ratio("Engram's tenants: disk space", "disk use, MB", "run 400"),
     ],
-    "engram/feed.rs": [
-        Ratio(
-            "Engram's tenants: an update through a feed",
-            "CPU time, µs",
-            "run 400",
-            ours="feed",
-            ignored=("direct", "feed / SQLite"),
-        )
+    "engram/host.rs": [
+        Ratio("Engram's host: a report and its listing", "report and listing, ms", "16000000"),
+        Ratio("Engram's host: a recall by text", "recall by text, ms", "16000000"),
     ],
 }
 

@@ -46,7 +46,9 @@ pub use metadata::Metadata;
 pub use observation::{ContentDigests, Observation};
 pub use opinion::{Author, Opinion, Ratio, Summary, TIME_MAX};
 pub use part::Part;
+pub(crate) use pattern::EpisodeForm;
 pub use pattern::contribution::Contribution;
+pub use pattern::large::large_episodes;
 pub use pattern::{Growth, Pattern, Snapshot};
 pub use planned::Planned;
 #[cfg(any(feature = "net", feature = "exchange"))]

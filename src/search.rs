@@ -12,7 +12,7 @@ mod text;
 mod threads;
 mod vectors;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
@@ -31,6 +31,7 @@ use self::vectors::Documents;
 pub use self::vectors::SearchHit;
 use crate::model::codec::digest;
 use crate::model::{EpisodeId, Invalid, Metadata, Pattern, PatternId, SpaceName};
+use crate::storage::Detail;
 use crate::writer::{Result, Writer, lock};
 
 /// A scan reads about this many patterns in the time that it takes to look up one.
@@ -106,12 +107,15 @@ impl Search {
             };
             let documents = Documents {
                 get: &|number| match index.pattern(number)?.filter(&accept) {
-                    Some(id) => self.read_selected(space, &id, selection),
+                    Some(id) => self.read_selected(space, &id, selection, Detail::Episodes),
                     None => Ok(None),
                 },
                 first_by_id: &|numbers, count| Ok(index.first_by_id(numbers, count)?),
             };
-            let among = selection.candidates(index)?.as_ref().map(numbers);
+            let among = self
+                .selected(space, index, selection)?
+                .as_ref()
+                .map(numbers);
             vectors.similar(query, count, among.as_deref(), &documents)
         })
     }
@@ -125,17 +129,30 @@ impl Search {
         count: usize,
         selection: &Selection,
     ) -> Result<Vec<SearchHit>> {
+        self.full_text_with(space, words, count, selection, Detail::Episodes)
+    }
+
+    /// Like [`Self::full_text`], but reads the hits with this `detail`. It must include the
+    /// episodes if `selection` has any.
+    pub fn full_text_with(
+        &self,
+        space: &SpaceName,
+        words: &str,
+        count: usize,
+        selection: &Selection,
+        detail: Detail,
+    ) -> Result<Vec<SearchHit>> {
         // Only the required fields, such as a user, restrict the ranking itself. A pattern that the
         // rest of the selection rules out can still boost another one.
         let required = Selection::of_fields(selection.filter.indexed_part().fields.as_ref());
         self.search(space, false, |index| {
-            let sources = required.candidates(index)?;
-            let among = selection.candidates(index)?;
+            let sources = self.selected(space, index, &required)?;
+            let among = self.selected(space, index, selection)?;
             over_fetch(
                 count,
                 |limit| Ok(index.top_matches(words, limit, sources.as_ref(), among.as_ref())?),
                 |(id, score)| {
-                    let pattern = self.read_selected(space, &id, selection)?;
+                    let pattern = self.read_selected(space, &id, selection, detail)?;
                     Ok(pattern.map(|pattern| (pattern, score)))
                 },
             )
@@ -150,7 +167,11 @@ impl Search {
         selection: &Selection,
     ) -> Result<Option<Vec<PatternId>>> {
         self.search(space, false, |index| {
-            let Some(mut numbers) = selection.candidates(index)?.as_ref().map(numbers) else {
+            let Some(mut numbers) = self
+                .selected(space, index, selection)?
+                .as_ref()
+                .map(numbers)
+            else {
                 return Ok(None);
             };
             numbers.retain(|number| index.is_live(*number));
@@ -164,17 +185,56 @@ impl Search {
         space: &SpaceName,
         id: &PatternId,
         selection: &Selection,
+        detail: Detail,
     ) -> Result<Option<Pattern>> {
-        let pattern = self.writer.get_readable(space, id)?;
+        let pattern = self.writer.get_readable_with(space, id, detail)?;
         Ok(pattern.filter(|pattern| selection.includes(pattern)))
     }
 
-    /// Returns the sorted ids of the patterns that cite `episode`.
-    pub fn citing(&self, space: &SpaceName, episode: &EpisodeId) -> Result<Vec<PatternId>> {
-        let episode = digest(episode.as_str().as_bytes());
-        self.search(space, false, |index| {
-            Ok(index.sorted_ids(index.with_episode(episode)?)?)
+    /// See [`Selection::candidates`].
+    fn selected(
+        &self,
+        space: &SpaceName,
+        index: &SearchIndex,
+        selection: &Selection,
+    ) -> Result<Option<FixedBitSet>> {
+        selection.candidates(index, |episode| {
+            self.documents_citing(space, index, &[episode.clone()].into())
         })
+    }
+
+    /// Returns the sorted ids of the patterns that cite any of `episodes`.
+    pub fn citing(
+        &self,
+        space: &SpaceName,
+        episodes: &BTreeSet<EpisodeId>,
+    ) -> Result<Vec<PatternId>> {
+        self.search(space, false, |index| {
+            Ok(index.sorted_ids(self.documents_citing(space, index, episodes)?)?)
+        })
+    }
+
+    /// Returns the documents that cite any of `episodes`. Looks into each large pattern.
+    fn documents_citing(
+        &self,
+        space: &SpaceName,
+        index: &SearchIndex,
+        episodes: &BTreeSet<EpisodeId>,
+    ) -> Result<Vec<u32>> {
+        let mut numbers = Vec::new();
+        for episode in episodes {
+            numbers.extend(index.with_episode(digest(episode.as_str().as_bytes()))?);
+        }
+        for number in index.large()? {
+            if let Some(id) = index.pattern(number)?
+                && self.writer.cites_any(space, &id, episodes)?
+            {
+                numbers.push(number);
+            }
+        }
+        numbers.sort_unstable();
+        numbers.dedup();
+        Ok(numbers)
     }
 
     /// Returns the sorted ids of the patterns whose metadata contains all of `fields`.

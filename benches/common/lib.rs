@@ -14,6 +14,16 @@ pub fn seconds(work: impl FnOnce()) -> f64 {
     start.elapsed().as_secs_f64()
 }
 
+/// Returns the CPU time of this process in milliseconds, in steps of 10. Needs Linux.
+pub fn cpu_time() -> f64 {
+    const TICK: f64 = 10.0;
+    let stat = fs::read_to_string("/proc/self/stat").expect("this runs on Linux");
+    let after_name = stat.rsplit(')').next().unwrap_or_default();
+    let fields: Vec<&str> = after_name.split(' ').collect();
+    let ticks = |at: usize| fields[at].parse::<f64>().expect("a number");
+    TICK * (ticks(12) + ticks(13))
+}
+
 /// Returns the median of at least one value.
 pub fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);

@@ -9,6 +9,7 @@ use std::fs;
 use std::hint::black_box;
 use std::path::Path;
 
+use benches::cpu_time;
 use consilience::{ConnectionSettings, Host};
 use engram_adapter::MemorySpace;
 use engram_adapter::engram_core::completion::{
@@ -23,20 +24,6 @@ const READS: u32 = 100;
 const ROUNDS: usize = 5;
 /// Each comparison reports this many patterns, to take many ticks of the CPU clock.
 const PATTERNS_PER_ROUND: usize = 20_000;
-
-/// Returns the CPU time of this process, in milliseconds.
-fn cpu_time() -> f64 {
-    const TICK: f64 = 10.0;
-    let stat = fs::read_to_string("/proc/self/stat").expect("this runs on Linux");
-    let fields: Vec<&str> = stat
-        .rsplit(')')
-        .next()
-        .unwrap_or_default()
-        .split(' ')
-        .collect();
-    let ticks = |at: usize| fields[at].parse::<f64>().expect("a number");
-    TICK * (ticks(12) + ticks(13))
-}
 
 fn measure(runs: u32, mut run: impl FnMut()) -> f64 {
     let start = cpu_time();

@@ -101,7 +101,7 @@ impl BeliefCache {
                 ..Beliefs::default()
             }),
             uncombined: None,
-            summaries: Arc::default(),
+            summaries: BeliefSummaries::new(threshold).into(),
             are_summaries_stale: false,
             filter: BeliefFilter::default(),
             changed: patterns.keys().cloned().collect(),
@@ -114,8 +114,9 @@ impl BeliefCache {
         self.beliefs.threshold
     }
 
-    /// Regroups the changed patterns, and applies the tombstones.
-    pub fn update(&mut self, patterns: &Snapshot, tombstones: Option<Snapshot>) {
+    /// Regroups the changed patterns, and applies the tombstones. Unpacks the patterns that those
+    /// apply to.
+    pub fn update(&mut self, patterns: &mut Snapshot, tombstones: Option<Snapshot>) {
         let has_new_tombstones = self.filter.set_tombstones(tombstones);
         if !has_new_tombstones && self.changed.is_empty() {
             return;
@@ -183,6 +184,7 @@ impl BeliefCache {
             members.retain(|member| visible(member).is_some());
 
             let member_patterns = members.iter().filter_map(visible).map(Arc::as_ref);
+            debug_assert!(member_patterns.clone().all(Pattern::is_whole));
             let with_id = |pattern| {
                 Arc::new(Pattern {
                     id: id.clone(),

@@ -59,7 +59,7 @@ impl BeliefFilter {
     /// `groups` must contain the embeddings of all patterns, except for those that were hidden.
     pub fn update(
         &mut self,
-        patterns: &Snapshot,
+        patterns: &mut Snapshot,
         changed: &BTreeSet<PatternId>,
         groups: &mut Groups,
     ) -> BTreeSet<PatternId> {
@@ -97,6 +97,13 @@ impl BeliefFilter {
             return BTreeSet::new();
         }
 
+        for id in self.related.keys().chain(&self.citing_erased) {
+            if matches!(patterns.get(id), Some(pattern) if !pattern.is_whole()) {
+                Arc::make_mut(patterns)
+                    .entry(id.clone())
+                    .and_modify(Pattern::unpack);
+            }
+        }
         let related = self.related(patterns, &self.index);
         let suspects = self.index.suspects(&related);
         let mut overrides = self.index.overrides(&related, &suspects);
@@ -117,6 +124,11 @@ impl BeliefFilter {
         }
         let overridden = self.overrides.keys().cloned();
         previous.into_keys().chain(overridden).collect()
+    }
+
+    /// Whether a tombstone has the id or the meaning of a pattern.
+    pub fn is_related(&self, id: &PatternId) -> bool {
+        self.related.contains_key(id)
     }
 
     /// Returns a pattern as readers of beliefs see it, or `None` if it is missing or hidden.
@@ -141,6 +153,7 @@ impl BeliefFilter {
         for (id, tombstones) in &self.related {
             for tombstone in tombstones {
                 if let Some((position, pattern)) = index.position(tombstone).zip(patterns.get(id)) {
+                    debug_assert!(pattern.is_whole());
                     let related = related.entry(position).or_default();
                     let at = if id == tombstone { 0 } else { related.len() };
                     related.insert(at, pattern.clone());
@@ -241,5 +254,5 @@ impl BeliefFilter {
 fn is_continued(patterns: &Snapshot, id: &PatternId) -> bool {
     Part::of(id)
         .later_in(patterns)
-        .any(|part| !part.episodes.is_empty())
+        .any(|part| part.episode_count() > 0)
 }

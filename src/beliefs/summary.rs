@@ -5,12 +5,13 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use itertools::{EitherOrBoth, Itertools};
+use itertools::{Either, Itertools};
 
 use crate::model::{EpisodeId, Part, Pattern, PatternId, Quote};
+use crate::tombstone::Threshold;
 
 /// The most episodes in the pattern of a summary.
 const SAMPLE_SIZE: usize = 100;
@@ -24,7 +25,10 @@ pub struct BeliefSummary {
     pub pattern: Pattern,
     /// The number of all episodes.
     pub episode_count: usize,
+    /// Large ones may be packed.
     pub(crate) members: Vec<Arc<Pattern>>,
+    /// All episodes, if a member is packed and an application has asked for them.
+    unpacked: OnceLock<Vec<EpisodeId>>,
 }
 
 /// The summaries of all beliefs in a space, returned by
@@ -33,6 +37,8 @@ pub struct BeliefSummary {
 pub struct BeliefSummaries {
     by_id: BTreeMap<PatternId, Arc<BeliefSummary>>,
     by_member: HashMap<PatternId, Arc<BeliefSummary>>,
+    /// The threshold at which the patterns were grouped.
+    pub(crate) threshold: Threshold,
 }
 
 impl BeliefSummary {
@@ -66,8 +72,27 @@ impl BeliefSummary {
         self.pattern.episodes.iter()
     }
 
-    /// Iterates over all episodes in order of id.
+    /// Iterates over all episodes in order of id. For a large belief, the first call decodes them
+    /// all. They then take about 70 bytes each, for as long as the summary exists.
     pub fn episodes(&self) -> impl Iterator<Item = &EpisodeId> {
+        if self.members.iter().all(|member| member.is_whole()) {
+            return Either::Left(
+                self.members
+                    .iter()
+                    .map(|member| &member.episodes)
+                    .kmerge()
+                    .dedup(),
+            );
+        }
+        Either::Right(
+            self.unpacked
+                .get_or_init(|| self.stream_episodes().collect())
+                .iter(),
+        )
+    }
+
+    /// Like [`Self::episodes`], but decodes them one at a time.
+    pub(crate) fn stream_episodes(&self) -> impl Iterator<Item = EpisodeId> {
         all_episodes(&self.members)
     }
 
@@ -94,18 +119,25 @@ impl BeliefSummary {
         let mut pattern = Pattern::combine(parts.iter())?;
         pattern.id = id.clone();
 
-        let newest_first = members
+        let mut newest_first = members
             .iter()
             .sorted_by_key(|member| Reverse(member.observed_at));
-        for episode in newest_first.flat_map(|member| member.episodes.iter().rev()) {
-            if pattern.episodes.len() == SAMPLE_SIZE {
-                break;
-            }
-            pattern.episodes.insert(episode.clone());
+        // Collecting is faster than inserting, and the first member usually fills the sample.
+        pattern.episodes = newest_first
+            .next()?
+            .episodes_descending()
+            .take(SAMPLE_SIZE)
+            .collect();
+        let mut others = newest_first.flat_map(|member| member.episodes_descending());
+        while pattern.episodes.len() < SAMPLE_SIZE
+            && let Some(episode) = others.next()
+        {
+            pattern.episodes.insert(episode);
         }
+        drop(others);
 
         let episode_count = match (&members[..], earlier) {
-            ([only], _) => only.episodes.len(),
+            ([only], _) => only.episode_count(),
             (_, Some(earlier)) if earlier.members.len() == members.len() => {
                 earlier.recount(&members)
             }
@@ -116,6 +148,7 @@ impl BeliefSummary {
             pattern,
             episode_count,
             members,
+            unpacked: OnceLock::new(),
         })
     }
 
@@ -130,16 +163,11 @@ impl BeliefSummary {
                 cites(&new[..index], episode.as_str())
                     || cites(&self.members[index + 1..], episode.as_str())
             };
-            for pair in before
-                .episodes
-                .iter()
-                .merge_join_by(&after.episodes, Ord::cmp)
-            {
-                match pair {
-                    EitherOrBoth::Left(removed) if !is_elsewhere(removed) => count -= 1,
-                    EitherOrBoth::Right(added) if !is_elsewhere(added) => count += 1,
-                    _ => {}
-                }
+            let added = after.episodes_not_in(before);
+            count += added.iter().filter(|id| !is_elsewhere(id)).count();
+            if after.episode_count() < before.episode_count() + added.len() {
+                let removed = before.episodes_not_in(after);
+                count -= removed.iter().filter(|id| !is_elsewhere(id)).count();
             }
         }
         count
@@ -154,7 +182,7 @@ impl BeliefSummary {
         let citations: usize = self
             .members
             .iter()
-            .map(|member| member.episodes.len())
+            .map(|member| member.episode_count())
             .sum();
         if citations == self.episode_count {
             return 0;
@@ -164,13 +192,20 @@ impl BeliefSummary {
         first_parts.retain(|member| Part::of_continuation(&member.id).is_none());
         let overlaps = |(index, member): &(usize, &Arc<Pattern>)| {
             let mut earlier = first_parts[..*index].iter();
-            earlier.any(|other| !other.episodes.is_disjoint(&member.episodes))
+            earlier.any(|other| member.any_episode(|episode| other.cites(episode)))
         };
         first_parts.iter().enumerate().filter(overlaps).count()
     }
 }
 
 impl BeliefSummaries {
+    pub(super) fn new(threshold: Threshold) -> Self {
+        Self {
+            threshold,
+            ..Self::default()
+        }
+    }
+
     /// Returns the belief that has this id, or contains the pattern with this id.
     pub fn get(&self, pattern: &str) -> Option<&Arc<BeliefSummary>> {
         self.by_id
@@ -198,7 +233,7 @@ impl BeliefSummaries {
         &self,
         beliefs: impl Iterator<Item = (&'a PatternId, Vec<Arc<Pattern>>)>,
     ) -> Self {
-        let mut updated = Self::default();
+        let mut updated = Self::new(self.threshold);
         for (id, members) in beliefs {
             let is_unchanged = |old: &BeliefSummary| {
                 old.members
@@ -223,16 +258,14 @@ impl BeliefSummaries {
     }
 }
 
-fn all_episodes(members: &[Arc<Pattern>]) -> impl Iterator<Item = &EpisodeId> {
+fn all_episodes(members: &[Arc<Pattern>]) -> impl Iterator<Item = EpisodeId> {
     members
         .iter()
-        .map(|member| &member.episodes)
+        .map(|member| member.episodes_ascending())
         .kmerge()
         .dedup()
 }
 
 fn cites(members: &[Arc<Pattern>], episode: &str) -> bool {
-    members
-        .iter()
-        .any(|member| member.episodes.contains(episode))
+    members.iter().any(|member| member.cites(episode))
 }

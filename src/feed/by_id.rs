@@ -12,9 +12,9 @@ use super::run::{BATCH_SIZE, Run};
 use crate::model::codec::{digest, encode};
 use crate::model::{
     self, Change, EPISODES_MAX, Embedding, EpisodeId, Label, NewDescription, Pattern, PatternId,
-    drop_excess_episodes, without_opinion,
+    drop_excess_episodes, large_episodes, without_opinion,
 };
-use crate::store::{LARGE_EPISODES, Observation, Space, timestamped};
+use crate::store::{Observation, Space, timestamped};
 use crate::tombstone::{Admission, EpisodeTimes, Related};
 use crate::writer::{ErrorKind, Result};
 
@@ -152,7 +152,7 @@ impl Run<'_> {
 
         let pattern = space.get(id)?;
         if let Some(Pattern { episodes, .. }) = &pattern
-            && episodes.len() >= known_size.max(LARGE_EPISODES)
+            && episodes.len() >= known_size.max(large_episodes())
         {
             self.state.sizes.insert(id.clone(), episodes.len());
         }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use super::handle::Feed;
-use super::overlay::overlay;
+use super::overlay::{overlay, overlay_summaries};
 use super::run::Report;
 use crate::beliefs::{BeliefSummaries, BeliefSummary, Beliefs};
 use crate::model::Pattern;
@@ -351,7 +351,7 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
                 }
             }
             (Stored::Summaries(summaries), Convert::Summary(convert)) => {
-                for belief in self.overlay_summaries(summaries, unsaved) {
+                for belief in overlay_summaries(summaries, unsaved) {
                     add(&belief.pattern, convert(&belief));
                 }
             }
@@ -372,26 +372,6 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
             Convert::Summary(_) => space.summaries().map(Stored::Summaries),
         };
         Ok(unless_dropped(read())?.unwrap_or(Stored::Withheld))
-    }
-
-    /// Like [`overlay`]. Combines all episodes, but only while a report is unsaved.
-    fn overlay_summaries(
-        &self,
-        stored: &BeliefSummaries,
-        unsaved: Vec<Pattern>,
-    ) -> Vec<Arc<BeliefSummary>> {
-        if !unsaved.is_empty()
-            && let Ok(beliefs) = self.reader.spaces.patterns.current_beliefs()
-        {
-            let summarize =
-                |whole: &Arc<Pattern>| BeliefSummary::new(&whole.id, vec![whole.clone()], None);
-            return overlay(&beliefs, unsaved)
-                .iter()
-                .filter_map(summarize)
-                .map(Arc::new)
-                .collect();
-        }
-        stored.iter().cloned().collect()
     }
 
     /// Converts the valid observations that no tombstone suppresses to patterns.

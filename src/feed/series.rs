@@ -53,9 +53,7 @@ impl<'a> Series<'a> {
 
     /// Whether any of the patterns cites `episode`.
     pub fn cites(&self, episode: &str) -> bool {
-        self.parts()
-            .rev()
-            .any(|pattern| pattern.episodes.contains(episode))
+        self.parts().rev().any(|pattern| pattern.cites(episode))
     }
 
     /// Returns the newest opinion of a replica on any of the patterns.
@@ -80,7 +78,7 @@ impl<'a> Series<'a> {
             return vec![new];
         };
         let last = self.parts().next_back();
-        let capacity = part_episodes().saturating_sub(last.map_or(0, |last| last.episodes.len()));
+        let capacity = part_episodes().saturating_sub(last.map_or(0, Pattern::episode_count));
         if self.continuations.is_empty() && new.episodes.len() <= capacity {
             return vec![new];
         }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::invalid::Invalid;
 
 /// Maximum length of an identifier or label, in bytes.
-const NAME_MAX: usize = 256;
+pub(super) const NAME_MAX: usize = 256;
 
 /// A version vector: every event `(actor, n)` with `n <= versions[actor]` has been applied.
 pub type Versions = crdts::VClock<Actor>;

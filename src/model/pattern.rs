@@ -7,6 +7,8 @@
 //! Otherwise it would absorb the reports of a meaning that no reader sees.
 
 pub mod contribution;
+pub mod large;
+mod packed;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +16,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use self::packed::PackedEpisodes;
 use super::description::quote::Quote;
 use super::description::{Content, Description};
 use super::embedding::{Embedding, are_similar, mean};
@@ -89,14 +92,28 @@ pub(crate) struct Sources {
     /// Whether the read has left out deleted episodes or quotes that are still stored.
     #[serde(skip)]
     pub is_redacted: bool,
+    #[serde(skip)]
+    pub form: EpisodeForm,
+}
+
+/// Where the episodes of a [`Pattern`] are: see `pattern/large.rs`.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(crate) enum EpisodeForm {
+    #[default]
+    Listed,
+    Packed(PackedEpisodes),
+    /// The pattern was read without them.
+    Omitted,
 }
 
 impl Sources {
     /// Returns whether one of the pattern's episodes was cited manually.
-    pub fn is_cited_manually(&self, episode: &EpisodeId) -> bool {
+    pub fn is_cited_manually(&self, episode: &impl AsRef<str>) -> bool {
         self.manual_episodes
             .as_ref()
-            .map_or(self.has_manual_writes, |manual| manual.contains(episode))
+            .map_or(self.has_manual_writes, |manual| {
+                manual.contains(episode.as_ref())
+            })
     }
 }
 
@@ -209,6 +226,7 @@ impl Pattern {
                 dissenters: dissenters(&text_authors),
                 text_authors,
                 is_redacted: false,
+                form: EpisodeForm::Listed,
             }),
             episodes: entries.into_episodes(),
         })
@@ -222,12 +240,18 @@ impl Pattern {
             return None;
         }
 
-        self.episodes.extend(growth.added.iter().cloned());
+        let count = if let EpisodeForm::Packed(packed) = &mut self.sources.form {
+            packed.extend(&growth.added);
+            packed.len()
+        } else {
+            self.episodes.extend(growth.added.iter().cloned());
+            self.episodes.len()
+        };
         let opinions = newest_opinions(growth.entries.opinions());
         self.sources.opinions = opinions.into_values().collect();
         (self.confidence, self.strength) = summaries(&self.sources.opinions);
         self.observed_at = last_observed(&growth.entries, &self.sources.opinions);
-        (self.episodes.len() == growth.episode_count).then_some(self)
+        (count == growth.episode_count).then_some(self)
     }
 
     /// Returns the pattern that `observation` would create if `replica` wrote it at the time `now`.
@@ -282,6 +306,7 @@ impl Pattern {
                 dissenters: self.sources.dissenters.clone(),
                 text_authors: self.sources.text_authors.clone(),
                 is_redacted: self.sources.is_redacted,
+                form: EpisodeForm::Listed,
             }),
             ..*self
         }

@@ -17,8 +17,12 @@ pub enum Limit {
     SmallPattern,
     /// The bytes after which a block is split.
     Block,
+    /// The episodes above which a pattern is packed in memory, and has none in the search index.
+    LargePattern,
     /// The episodes after which a feed starts a continuation.
     Continuation,
+    /// The bytes of large patterns above which closing does not copy the index.
+    CopiedIndex,
     /// The bytes after which a page of patterns ends.
     Page,
 }

@@ -155,7 +155,7 @@ calls! {
         => writer.page(&space, from)?;
     citing = Citing(space: SpaceName, episode: EpisodeId)
         -> Vec<PatternId>, Read, LONG, encode, ids(space)
-        => search.citing(&space, &episode)?;
+        => search.citing(&space, &[episode].into())?;
     /// Like `FullHistory`, but omits changes that are not in the log.
     history = History(space: SpaceName, id: PatternId)
         -> Vec<PastChange>, Read, LONG, encode_fields, content(space)

@@ -69,6 +69,13 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.digests.total_size() + self.history_size()
     }
 
+    /// About how many bytes the id and the entries of each pattern take.
+    pub fn entry_sizes(&self) -> impl Iterator<Item = u64> {
+        self.digests
+            .keys()
+            .map(|key| self.digests.size(&key).entries.into())
+    }
+
     /// The part of [`Replica::live_size`] that hashes and markers take.
     pub fn history_size(&self) -> TotalSize {
         let actors = self.versions.dots.len() + self.forks.len() + self.foreign.len();

@@ -49,7 +49,7 @@ use crate::writer::{Cursor, lock};
 
 /// Version of the index file. Increment it when the tokenizer or the encoding of any row changes,
 /// so that old files are rebuilt.
-const FORMAT: u32 = 5;
+const FORMAT: u32 = 6;
 /// The blocks of the file are small and cached, because the boost of one query looks up 200 rows.
 const BLOCK_BYTES: u16 = 4096;
 /// The index is rebuilt when stale document numbers outnumber live ones by more than this.
@@ -411,11 +411,17 @@ impl SearchIndex {
         }
     }
 
+    /// Returns the documents of large patterns, whose episodes are not indexed.
+    pub fn large(&self) -> io::Result<Vec<u32>> {
+        self.postings_at(keys::LARGE)
+    }
+
+    /// Returns the documents that cite `episode`, apart from [large](Self::large) ones.
     pub fn with_episode(&self, episode: Digest) -> io::Result<Vec<u32>> {
         self.first_with_episode(episode, usize::MAX)
     }
 
-    /// Returns up to `count` documents that cite `episode`.
+    /// Like [`Self::with_episode`], for up to `count` documents.
     pub fn first_with_episode(&self, episode: Digest, count: usize) -> io::Result<Vec<u32>> {
         let list = self.list_at(&keys::episode(episode))?;
         let mut numbers = Vec::with_capacity(count.min(list.len()));

@@ -509,6 +509,8 @@ pub struct ReadAhead {
 impl ReadAhead {
     /// Small enough to stay in the CPU cache.
     const BLOCK: usize = 128 * 1024;
+    /// Blocks start at this size and double, because most scans cover only the last commit.
+    const FIRST_BLOCK: usize = 8 * 1024;
     /// Reading a block costs about as much as this many reads of single records.
     const STREAK_MIN: usize = 8;
 
@@ -524,7 +526,8 @@ impl ReadAhead {
         }
         if next.is_some_and(|next| next < at + Self::BLOCK as u64 / 4) {
             self.start = at;
-            self.block.resize(Self::BLOCK, 0);
+            let length = (2 * self.block.len()).clamp(Self::FIRST_BLOCK, Self::BLOCK);
+            self.block.resize(length, 0);
             // An error may concern another record. If not, the read below reports it.
             let count = files.read(at, &mut self.block).unwrap_or(0);
             self.block.truncate(count);

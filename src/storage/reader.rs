@@ -3,7 +3,7 @@
 //! A pattern's row in the index holds the log locations of its embeddings and texts. These are read
 //! from the log and verified against their digests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
@@ -20,7 +20,7 @@ use super::log::runs::Runs;
 use super::log::{self, RawRecord};
 use super::sharing::lock;
 use crate::model::codec::{read, split_value};
-use crate::model::{Content, Digest, Dot, Key, PatternId};
+use crate::model::{Content, Digest, Dot, EpisodeId, Key, PatternId, large_episodes};
 use crate::replica::{self, Excerpt, Place, Places, Position, Record, check_content};
 
 /// Typical size of a record without its embeddings and texts, in bytes.
@@ -106,6 +106,24 @@ impl Reader {
         }
     }
 
+    /// Whether a pattern cites any of `episodes`. Reads only their blocks, unless they are many.
+    pub fn cites_any(
+        &self,
+        space: u16,
+        key: &Key,
+        episodes: &BTreeSet<EpisodeId>,
+    ) -> io::Result<bool> {
+        let applying = self.applying.read().unwrap_or_else(PoisonError::into_inner);
+        let rows = PatternRows::new(self.complete_index()?, space, *key).with_staged(&applying);
+        let Some(excerpt) = rows.excerpt(episodes)? else {
+            return Ok(false);
+        };
+        Ok(excerpt
+            .entries
+            .iter()
+            .any(|(_, entry)| !entry.episodes.is_disjoint(episodes)))
+    }
+
     /// Visits all patterns from this key on, as long as `visit` returns `true`.
     pub fn patterns(
         &self,
@@ -135,7 +153,12 @@ impl Reader {
         rows: PatternRows<'_>,
         detail: Detail,
     ) -> io::Result<Option<Excerpt>> {
-        if detail == Detail::Head || matches!(row, Row::Small(_)) {
+        let needs_blocks = match (&row, detail) {
+            (Row::Small(_), _) | (_, Detail::Head) => false,
+            (Row::Head(head), Detail::FewEpisodes) => head.episode_count <= large_episodes(),
+            (_, Detail::Episodes | Detail::Entries) => true,
+        };
+        if !needs_blocks {
             return Ok(Some(row.into_excerpt()));
         }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::inspector::Inspector;
+use super::snapshot::Episodes;
 use super::space::Space;
 use crate::beliefs::{BeliefCache, BeliefSummaries, BeliefSummary, Beliefs};
 use crate::deletion::Shows;
@@ -44,7 +45,7 @@ impl Space {
     /// As with [`Space::snapshot`], the first call reads every pattern, and all callers share the
     /// result. The same `Arc` is returned until a pattern, a tombstone or the threshold changes.
     pub fn current_beliefs(&self) -> Result<Arc<Beliefs>> {
-        self.with_beliefs(|patterns, cache| cache.beliefs(patterns))
+        self.with_cache(Episodes::Listed, |patterns, cache| cache.beliefs(patterns))
     }
 
     /// Like [`Inspector::belief_summaries`], even before the first sync.
@@ -62,13 +63,21 @@ impl Space {
     }
 
     /// Brings the groups up to date, and calls `read` with the stored patterns and the cache while
-    /// holding the lock of the view.
+    /// holding the lock of the view. Large patterns may be packed.
     pub(crate) fn with_beliefs<T>(
         &self,
         read: impl FnOnce(&Snapshot, &mut BeliefCache) -> T,
     ) -> Result<T> {
+        self.with_cache(Episodes::MayBePacked, read)
+    }
+
+    fn with_cache<T>(
+        &self,
+        episodes: Episodes,
+        read: impl FnOnce(&Snapshot, &mut BeliefCache) -> T,
+    ) -> Result<T> {
         self.tombstone_space().apply_deletions();
-        self.with_view(|view| {
+        self.with_view(episodes, |view| {
             // Feeds write tombstones before patterns, so readers take them in the opposite order.
             let tombstones = self.passive().tombstone_snapshot()?;
             let threshold = Threshold::of_space(tombstones.as_ref());
@@ -76,7 +85,7 @@ impl Space {
             cache.take_if(|cache| cache.threshold() != threshold);
 
             let cache = cache.get_or_insert_with(|| BeliefCache::new(&view.patterns, threshold));
-            cache.update(&view.patterns, tombstones);
+            cache.update(&mut view.patterns, tombstones);
             Ok(read(&view.patterns, cache))
         })?
     }
@@ -165,7 +174,7 @@ impl Inspector<'_> {
 
         let by_episodes = |a: &&BeliefSummary, b: &&BeliefSummary| {
             let by_count = a.episode_count.cmp(&b.episode_count);
-            by_count.then_with(|| a.episodes().cmp(b.episodes()))
+            by_count.then_with(|| a.stream_episodes().cmp(b.stream_episodes()))
         };
         let mut citing: Vec<_> = beliefs.iter().map(Arc::as_ref).collect();
         citing.retain(|belief| belief.episode_count > 0);

@@ -12,9 +12,11 @@ use self::beliefs::{beliefs_of_hits, nearest_beliefs};
 use super::space::Space;
 use super::space::parse_ids;
 use crate::beliefs::BeliefSummary;
+use crate::deletion::Shows;
 use crate::model::{Pattern, PatternId};
-use crate::process::Call;
+use crate::process::{Call, Local};
 use crate::search::{Filter, SearchHit, Selection};
+use crate::storage::Detail;
 use crate::writer::{ErrorKind, Result};
 
 /// The minimum number of candidates that a hybrid query requests from each of the two searches.
@@ -191,8 +193,8 @@ impl QueryBuilder<'_> {
         }
 
         let hits = self.rank(&|ranking, count| match ranking {
-            Ranking::Text(_) => {
-                let top = |count| self.search(ranking, count, &selection);
+            Ranking::Text(text) => {
+                let top = |count| self.search_texts(text, count, &selection);
                 beliefs_of_hits(&beliefs, count, top)
             }
             Ranking::Vector(vector) => nearest_beliefs(&beliefs, vector, count, &selection),
@@ -255,6 +257,26 @@ impl QueryBuilder<'_> {
                 Call::similar_where(space, vector.to_vec(), count, selection.clone())
             }
         })
+    }
+
+    /// Like [`Self::search`] by text, but the hits may come without their episodes.
+    fn search_texts(
+        &self,
+        text: &str,
+        count: usize,
+        selection: &Selection,
+    ) -> Result<Vec<SearchHit>> {
+        let read = |local: &Local| {
+            local
+                .search
+                .full_text_with(&self.space.name, text, count, selection, Detail::Head)
+        };
+        if selection.episodes.is_empty()
+            && let Some(hits) = self.space.read_locally(Shows::content, read)
+        {
+            return hits;
+        }
+        self.search(Ranking::Text(text), count, selection)
     }
 
     /// Returns the selected patterns with the lowest ids, in order.

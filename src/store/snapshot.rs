@@ -10,12 +10,20 @@ use std::sync::Arc;
 use super::handle::cached::View;
 use super::space::Space;
 use crate::deletion::Shows;
-use crate::model::{Growth, PatternId, Snapshot};
+use crate::model::{Growth, Pattern, PatternId, Snapshot};
 use crate::tombstone::Erased;
 use crate::writer::{ErrorKind, Result, lock};
 
 /// Reading a pattern with this many episodes again is as fast as finding out what has changed.
 const REREAD_EPISODES_MAX: usize = 32;
+
+/// The form in which a reader needs the episodes of large patterns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Episodes {
+    /// The view then keeps all patterns whole, for good.
+    Listed,
+    MayBePacked,
+}
 
 impl Space {
     /// Returns an in-memory snapshot of all patterns, shared between callers.
@@ -26,17 +34,27 @@ impl Space {
     /// The patterns stay in memory until the store is closed or the space is dropped. For a single
     /// pass, use [`Space::iter`].
     pub fn snapshot(&self) -> Result<Snapshot> {
-        self.with_view(|view| view.patterns.clone())
+        self.with_view(Episodes::Listed, |view| view.patterns.clone())
     }
 
     /// Updates the cached view and calls `read` on it while holding its lock.
-    pub(super) fn with_view<T>(&self, read: impl FnOnce(&mut View) -> T) -> Result<T> {
+    pub(super) fn with_view<T>(
+        &self,
+        episodes: Episodes,
+        read: impl FnOnce(&mut View) -> T,
+    ) -> Result<T> {
         self.apply_deletions();
         let view = lock(self.store.views())
             .entry(self.name.clone())
             .or_default()
             .clone();
         let mut view = lock(&view);
+        if episodes == Episodes::Listed && !view.is_whole {
+            view.is_whole = true;
+            Arc::make_mut(&mut view.patterns)
+                .values_mut()
+                .for_each(Pattern::unpack);
+        }
         if let Err(error) = view.update(&self.passive()) {
             // Only the process that has the store open is notified of a drop.
             if error.is_about_a_drop() {
@@ -61,7 +79,7 @@ impl View {
         let Some(mut changed) = changed else {
             let entries = space.iter().map(|pattern| {
                 let pattern = pattern?;
-                Ok((pattern.id.clone(), Arc::new(pattern)))
+                Ok((pattern.id.clone(), self.packed(pattern)))
             });
             self.patterns = Arc::new(entries.collect::<Result<_>>()?);
             self.belief_cache = None;
@@ -74,10 +92,7 @@ impl View {
         if let Some(deleted) = deleted.filter(|_| deleted_count != self.deleted_count) {
             let is_tombstone = space.name.is_hidden();
             for (id, old) in &*self.patterns {
-                if deleted
-                    .retraction(id, &old.episodes, old.texts(), is_tombstone)
-                    .is_some()
-                {
+                if deleted.needs_redaction(old, is_tombstone) {
                     growth.remove(id);
                     changed.insert(id.clone());
                 }
@@ -100,7 +115,10 @@ impl View {
                 None => space.get(&id),
             };
             match current {
-                Ok(Some(pattern)) => drop(patterns.insert(id, Arc::new(pattern))),
+                Ok(Some(pattern)) => {
+                    let pattern = self.packed(pattern);
+                    Arc::make_mut(&mut self.patterns).insert(id, pattern);
+                }
                 Err(error) if error.kind() != ErrorKind::Damaged => {
                     // The pattern is now missing, and may not be among the next changes.
                     self.cursor = None;
@@ -114,11 +132,21 @@ impl View {
         Ok(())
     }
 
+    /// Packs a large pattern, unless a reader or a tombstone needs it whole.
+    fn packed(&self, mut pattern: Pattern) -> Arc<Pattern> {
+        let is_judged =
+            matches!(&self.belief_cache, Some(cache) if cache.filter.is_related(&pattern.id));
+        if !self.is_whole && !is_judged {
+            pattern.pack();
+        }
+        Arc::new(pattern)
+    }
+
     /// Returns the growth of those `changed` patterns that need not be read again. There are none
     /// unless this process has the store open.
     fn growth(&self, space: &Space, changed: &BTreeSet<PatternId>) -> BTreeMap<PatternId, Growth> {
         let large = changed.iter().filter(|id| match self.patterns.get(*id) {
-            Some(old) => old.episodes.len() > REREAD_EPISODES_MAX,
+            Some(old) => old.is_large() || old.episodes.len() > REREAD_EPISODES_MAX,
             None => false,
         });
         let growth = space.read_locally(Shows::content, |local| {

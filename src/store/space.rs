@@ -17,9 +17,6 @@ use crate::process::{Call, Local, Request};
 use crate::tombstone::{BY_MEANING, space_of};
 use crate::writer::{Error, ErrorKind, ReadMode, Reported, Result, Writes, lock, milliseconds};
 
-/// A pattern with this many episodes takes longer to read than a job of the writer thread.
-pub(crate) const LARGE_EPISODES: usize = 256;
-
 /// A named set of patterns, and the unit of replication. Cheap to clone.
 ///
 /// Write with [`Space::observe`], read with [`Space::get`] and search with [`Space::query`].

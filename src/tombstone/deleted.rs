@@ -116,7 +116,7 @@ impl Erased {
     /// Whether deletions have left a pattern with nothing but what engines derived from them. No
     /// single node may have retracted the last episode, and some patterns never had one.
     pub fn is_baseless(&self, pattern: &Pattern) -> bool {
-        pattern.episodes.is_empty()
+        pattern.episode_count() == 0
             && !pattern.sources.has_manual_writes
             && (pattern.sources.is_redacted || self.is_thinned(&pattern.id))
     }
@@ -154,6 +154,17 @@ impl Erased {
             .cloned()
             .collect();
         (!found.episodes.is_empty() || !found.texts.is_empty()).then_some(found)
+    }
+
+    /// Whether a pattern, which may be packed, has anything to [redact](Self::redact).
+    pub fn needs_redaction(&self, pattern: &Pattern, is_tombstone: bool) -> bool {
+        let found = self.retraction(
+            &pattern.id,
+            &pattern.episodes,
+            pattern.texts(),
+            is_tombstone,
+        );
+        found.is_some() || !pattern.is_whole() && pattern.any_episode(|id| self.is_deleted(id))
     }
 
     /// Applies the [retraction](Self::retraction) to a pattern that was read. Returns whether it

@@ -113,14 +113,11 @@ impl Erased {
     /// Whether engines have added erased episodes to a stored pattern.
     pub fn affects(&self, pattern: &Pattern) -> bool {
         !self.0.is_empty()
-            && pattern
-                .episodes
-                .iter()
-                .any(|episode| self.is_readded(pattern, episode))
+            && pattern.any_episode(|episode| self.is_readded(pattern, &episode))
             && !self.is_exempt(&pattern.id)
     }
 
-    pub(super) fn is_readded(&self, pattern: &Pattern, episode: &EpisodeId) -> bool {
+    pub(super) fn is_readded(&self, pattern: &Pattern, episode: &impl AsRef<str>) -> bool {
         !pattern.sources.is_cited_manually(episode) && self.contains(episode)
     }
 

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::model::codec::{digest, encode};
+use crate::model::codec::{digest, with_encoding};
 use crate::model::{Digest, EpisodeId, Invalid, PatternId, SpaceName};
 
 /// The id of a sentinel pattern in the tombstone space. It exists if a feed for the main space
@@ -53,7 +53,7 @@ pub fn id_digest(id: &impl AsRef<str>) -> Digest {
 
 /// A digest of an id that cannot be looked up without knowing `salt`.
 pub fn salted(salt: &impl AsRef<str>, id: &impl AsRef<str>) -> Digest {
-    digest(&encode(&(salt.as_ref(), id.as_ref())))
+    with_encoding(&(salt.as_ref(), id.as_ref()), digest)
 }
 
 /// An episode of a tombstone that is no evidence, but records something about the removal. Its id

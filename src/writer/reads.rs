@@ -6,7 +6,7 @@
 
 pub(super) mod dumps;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::mpsc::sync_channel;
 use std::thread::sleep;
@@ -18,7 +18,9 @@ use super::shared::View;
 use super::thread::job::{Job, OWN_COMMIT};
 use super::thread::{Completion, WriterThread};
 use crate::model::codec::key;
-use crate::model::{Digest, Dot, Hash4, Key, Pattern, PatternId, SpaceName};
+use crate::model::{
+    Digest, Dot, EpisodeForm, EpisodeId, Hash4, Key, Pattern, PatternId, SpaceName,
+};
 use crate::platform::environment::{self, Limit};
 use crate::replica::{self, Excerpt, State, Storage};
 use crate::storage::{Detail, Reader, SpaceReplica, lock};
@@ -146,10 +148,15 @@ impl Writer {
     pub fn totals(&self, space: &SpaceName) -> Result<(Digest, usize)> {
         self.commits()?;
         let view = self.existing(space)?;
-        match view.root {
-            Some(root) => Ok((root, view.patterns)),
-            None => self.inspect(space, |replica| Ok((replica.root()?, replica.len()))),
+        if let Some(root) = view.root {
+            return Ok((root, view.patterns));
         }
+
+        // With one job for each large pattern, a write waits for no more than one.
+        for key in self.inspect(space, |replica| Ok(replica.stale_keys()))? {
+            self.inspect(space, move |replica| replica.digest(&key))?;
+        }
+        self.inspect(space, |replica| Ok((replica.root()?, replica.len())))
     }
 
     /// Like [`Writer::totals`], without the root.
@@ -176,20 +183,49 @@ impl Writer {
 
     /// Reads a pattern without the writer thread.
     pub fn get(&self, space: &SpaceName, id: &PatternId) -> Result<Option<Pattern>> {
+        self.get_with(space, id, Detail::Episodes)
+    }
+
+    fn get_with(
+        &self,
+        space: &SpaceName,
+        id: &PatternId,
+        detail: Detail,
+    ) -> Result<Option<Pattern>> {
+        self.read_one(space, id, |reader, number, key| {
+            let excerpt = reader.pattern(number, key, detail)?;
+            excerpt
+                .map(|excerpt| read_pattern(reader, excerpt))
+                .transpose()
+        })
+    }
+
+    /// Whether a pattern is readable, and cites any of `episodes`.
+    pub fn cites_any(
+        &self,
+        space: &SpaceName,
+        id: &PatternId,
+        episodes: &BTreeSet<EpisodeId>,
+    ) -> Result<bool> {
+        default_if_damaged(self.read_one(space, id, |reader, number, key| {
+            reader.cites_any(number, key, episodes)
+        }))
+    }
+
+    /// Runs `read` with the number of the space and the key of the pattern, unless that is lost.
+    fn read_one<T>(
+        &self,
+        space: &SpaceName,
+        id: &PatternId,
+        read: impl Fn(&Reader, u16, &Key) -> io::Result<T>,
+    ) -> Result<T> {
         let view = self.existing(space)?;
         let key = key(space.as_str(), id);
         if view.lost.contains(&key) {
             return Err(replica::Error::Lost(id.clone()).into());
         }
 
-        let read = || {
-            let reader = self.reader();
-            let excerpt = reader.pattern(view.number, &key, Detail::Episodes)?;
-            excerpt
-                .map(|excerpt| read_pattern(&reader, excerpt))
-                .transpose()
-        };
-
+        let read = || read(&self.reader(), view.number, &key);
         let id = id.clone();
 
         // Only the index is rebuilt automatically. Damage in the log needs `repair`.
@@ -200,10 +236,17 @@ impl Writer {
 
     /// Like [`Writer::get`], but returns `None` for a damaged pattern.
     pub fn get_readable(&self, space: &SpaceName, id: &PatternId) -> Result<Option<Pattern>> {
-        match self.get(space, id) {
-            Err(error) if error.kind() == ErrorKind::Damaged => Ok(None),
-            result => result,
-        }
+        self.get_readable_with(space, id, Detail::Episodes)
+    }
+
+    /// Like [`Writer::get_readable`], but may leave out the episodes.
+    pub fn get_readable_with(
+        &self,
+        space: &SpaceName,
+        id: &PatternId,
+        detail: Detail,
+    ) -> Result<Option<Pattern>> {
+        default_if_damaged(self.get_with(space, id, detail))
     }
 
     /// Runs `read` against the index. On damage, runs `check` on the writer thread so that it hits
@@ -230,8 +273,13 @@ impl Writer {
 
     /// Returns a page of patterns starting at `from`, skipping unreadable ones.
     pub fn page(&self, space: &SpaceName, from: Key) -> Result<Page<Pattern>> {
+        self.page_with(space, from, Detail::Episodes)
+    }
+
+    /// Like [`Writer::page`], but may leave out the episodes.
+    pub fn page_with(&self, space: &SpaceName, from: Key, detail: Detail) -> Result<Page<Pattern>> {
         let (patterns, next_key) =
-            self.read_page(space, from, Detail::Episodes, estimated_size, read_pattern)?;
+            self.read_page(space, from, detail, estimated_size, read_pattern)?;
         Ok((patterns.into_iter().flatten().collect(), next_key))
     }
 
@@ -327,6 +375,13 @@ impl Writer {
     }
 }
 
+fn default_if_damaged<T: Default>(result: Result<T>) -> Result<T> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::Damaged => Ok(T::default()),
+        result => result,
+    }
+}
+
 fn page_bytes() -> usize {
     environment::lowered(Limit::Page).unwrap_or(PAGE_BYTES)
 }
@@ -342,9 +397,13 @@ pub(super) fn estimated_size(excerpt: &Excerpt) -> usize {
 
 fn read_pattern(reader: &Reader, excerpt: Excerpt) -> io::Result<Pattern> {
     let mut contents = reader.contents(&excerpt.pattern, &excerpt.contents)?;
-    Pattern::read(excerpt.pattern, excerpt.entries, |digest| {
-        Ok(contents.remove(digest))
-    })
+    let mut pattern = Pattern::read(excerpt.pattern, excerpt.entries, |digest| {
+        io::Result::Ok(contents.remove(digest))
+    })?;
+    if excerpt.omitted.is_some() {
+        pattern.sources.form = EpisodeForm::Omitted;
+    }
+    Ok(pattern)
 }
 
 /// Runs `read`, retrying if the log is truncated concurrently.

@@ -106,6 +106,7 @@ fn assert_kept(
 fn all_reads(node: &Node, tenant: usize, space: &Space) -> Result<Vec<String>, Error> {
     let tenant = node.host().tenant(TENANTS[tenant])?;
     let vector = [1.0; TOPICS + 1];
+    let step = node.machine().step;
     let mut reads: [&dyn Fn() -> Result<String, Error>; 9] = [
         &|| Ok(format!("{:?}", tenant.beliefs())),
         &|| Ok(format!("{:?}", tenant.recall_text("said", 100)?)),
@@ -116,14 +117,22 @@ fn all_reads(node: &Node, tenant: usize, space: &Space) -> Result<Vec<String>, E
                 space.iter().collect::<Result<Vec<_>, _>>()?
             ))
         },
-        &|| Ok(format!("{:?}", space.current_beliefs()?)),
+        // This read unpacks the episodes in memory until the next restart.
+        &|| {
+            Ok(format!(
+                "{:?}",
+                step.is_multiple_of(8)
+                    .then(|| space.current_beliefs())
+                    .transpose()?
+            ))
+        },
         &|| Ok(format!("{:?}", space.query().text("said").run()?)),
         &|| Ok(format!("{:?}", space.query().vector(&vector).run()?)),
         &|| Ok(format!("{:?}", space.trash().suppressed()?)),
         // `check_dump` says when a dump may fail.
         &|| Ok(String::from_utf8(dump(node.store()).unwrap_or_default()).unwrap()),
     ];
-    let first = usize::try_from(node.machine().step).unwrap() % reads.len();
+    let first = usize::try_from(step).unwrap() % reads.len();
     reads.rotate_left(first);
     reads.iter().map(|read| read()).collect()
 }

@@ -52,6 +52,8 @@ impl Environment for SharedMachine {
             Limit::SmallPattern => 400,
             Limit::Block => 40,
             Limit::Continuation => 4,
+            Limit::LargePattern => 1,
+            Limit::CopiedIndex => 300,
             Limit::Page => 3,
         };
         Some(smallest * self.0.lock().unwrap().scale)

@@ -207,7 +207,7 @@ impl Scope {
         filter: &Filter,
         saved: &SavedSpaces,
     ) -> Result<Self> {
-        let status = store.status()?;
+        let status = store.status_without_roots()?;
         let memories = status.folder.map(|folder| attached_names(store, &folder));
         let mut spaces = status.spaces;
         spaces.retain(|space| !space.name.is_local() && space.events > 0);

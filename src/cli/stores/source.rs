@@ -245,7 +245,7 @@ fn default_space(cli: &Cli, store: &Store) -> Result<String> {
 
     if shared.len() > 1 {
         // This is slow for large stores.
-        let status = store.status()?.spaces;
+        let status = store.status_without_roots()?.spaces;
         shared.retain(|name| {
             !status
                 .iter()
@@ -271,7 +271,7 @@ fn is_unused(space: &Space) -> bool {
 
 /// Tells the user which spaces are local and therefore never sync with a peer.
 pub fn report_local_spaces(store: &Store) -> Result<()> {
-    let mut local = store.status()?.spaces;
+    let mut local = store.status_without_roots()?.spaces;
     local.retain(|space| space.name.is_local() && space.name.feed_target().is_none());
     local.retain(|space| !is_emptied(space) && !space.name.is_hidden());
     if !local.is_empty() {

@@ -48,9 +48,7 @@ impl Deletions {
         self.read_sentinels(writer)?;
         episodes.retain(|episode| !self.erased.is_deleted(episode.as_str()));
         if self.cursor.is_some() {
-            for episode in &episodes {
-                self.queued.extend(search.citing(&self.space, episode)?);
-            }
+            self.queued.extend(search.citing(&self.space, &episodes)?);
         }
 
         self.update_sentinels(self.erased.delete(&episodes, random()?)?, writer)?;

@@ -61,7 +61,7 @@ pub fn log_upload(store: &Store, ticket: &Ticket, memories: &[String]) -> Result
     let saved = cluster.saved_spaces()?;
     // Without an answer, the warning names too much rather than too little.
     let named = cluster.space_filter().unwrap_or_default();
-    let mut spaces = store.status()?.spaces;
+    let mut spaces = store.status_without_roots()?.spaces;
     spaces.retain(|space| {
         let is_sent = saved.allows(&space.name, Channel::Peers, named.as_deref());
         is_sent && !space.name.is_local() && space.events > 0

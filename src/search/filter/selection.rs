@@ -4,16 +4,15 @@
 //! rank, until there are enough results.
 
 use std::collections::BTreeSet;
-use std::io;
 
 use fixedbitset::FixedBitSet;
 use serde::{Deserialize, Serialize};
 
 use super::Filter;
 use super::candidates::positions;
-use crate::model::codec::digest;
 use crate::model::{EpisodeId, Metadata, Pattern};
 use crate::search::index::SearchIndex;
+use crate::writer::Result;
 
 /// The patterns that a query may return. Part of a `Call`, so the encoding must not change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,15 +32,19 @@ impl Selection {
     }
 
     pub fn includes(&self, pattern: &Pattern) -> bool {
-        self.episodes.is_subset(&pattern.episodes) && self.filter.matches(pattern)
+        self.episodes.iter().all(|id| pattern.cites(id.as_str())) && self.filter.matches(pattern)
     }
 
     /// Returns a superset of the selected documents, or `None` if the index cannot rule out any.
-    pub fn candidates(&self, index: &SearchIndex) -> io::Result<Option<FixedBitSet>> {
+    /// `citing` returns the documents that cite an episode.
+    pub fn candidates(
+        &self,
+        index: &SearchIndex,
+        citing: impl Fn(&EpisodeId) -> Result<Vec<u32>>,
+    ) -> Result<Option<FixedBitSet>> {
         let mut set = self.filter.candidates(index)?;
         for episode in &self.episodes {
-            let citing = index.with_episode(digest(episode.as_str().as_bytes()))?;
-            set.intersect_with(&positions(citing).collect());
+            set.intersect_with(&positions(citing(episode)?).collect());
         }
         Ok((set.count_ones(..) < index.lengths.len()).then_some(set))
     }

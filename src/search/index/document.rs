@@ -10,7 +10,7 @@ use crate::model::codec::{digest, encode};
 use crate::model::{Digest, Pattern, PatternId};
 use crate::search::text::words::{TermKind, visit_terms};
 
-/// The most episodes per pattern that are used for ranking. A pattern can cite thousands.
+/// The most episodes per pattern that are used for ranking.
 const EPISODES_MAX: usize = 64;
 /// The shortest id suffix that is recognized as a hash: the length of a UUID's last group.
 const HASH_MIN: usize = 12;
@@ -35,7 +35,7 @@ pub struct Row {
 }
 
 impl Document {
-    pub fn new(pattern: Pattern) -> Self {
+    pub fn new(mut pattern: Pattern) -> Self {
         let text = searchable_text(&pattern);
         let mut packed = Vec::with_capacity(2 * text.len());
         let mut add_key = |prefix: &[u8], rest: &[u8]| {
@@ -47,6 +47,11 @@ impl Document {
 
         add_key(&keys::pattern(&pattern.id), &[]);
         let mut episodes = Vec::new();
+        if pattern.is_large() {
+            // Its blocks already are an index by episode.
+            add_key(keys::LARGE, &[]);
+            pattern.episodes.clear();
+        }
         for episode in &pattern.episodes {
             let episode = digest(episode.as_str().as_bytes());
             add_key(&keys::episode(episode), &[]);

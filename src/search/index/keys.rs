@@ -32,6 +32,9 @@ pub mod kind {
     pub const VECTORS: u8 = 9;
 }
 
+/// The posting list of the large patterns, which are in no list of an episode.
+pub const LARGE: &[u8] = &[kind::EPISODE];
+
 pub fn number(number: u32) -> [u8; 5] {
     let mut key = [kind::NUMBER; 5];
     key[1..].copy_from_slice(&number.to_be_bytes());

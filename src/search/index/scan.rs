@@ -11,6 +11,7 @@ use super::document::Document;
 use crate::model::codec::key;
 use crate::model::{Key, PatternId, SpaceName};
 use crate::search::threads::flatten_in_parallel;
+use crate::storage::Detail;
 use crate::writer::{Result, Writer};
 
 /// The number of batches in the job of one thread. A range of keys ends in the middle of a page,
@@ -74,7 +75,11 @@ pub fn read_by_id(
     let read = |(number, ids): &(usize, &[PatternId])| {
         let mut documents = Vec::new();
         for id in *ids {
-            documents.extend(writer.get_readable(space, id)?.map(Document::new));
+            documents.extend(
+                writer
+                    .get_readable_with(space, id, Detail::FewEpisodes)?
+                    .map(Document::new),
+            );
         }
         Ok(Batch {
             documents,
@@ -105,7 +110,9 @@ impl FullScan<'_> {
     /// Reads one page without the keys from `end` on. Also returns the start of the next page, if
     /// that is before `end`.
     fn page(&self, start: Key, end: Option<Key>) -> Result<(Batch, Option<Key>)> {
-        let (mut patterns, mut next) = self.writer.page(self.space, start)?;
+        let (mut patterns, mut next) =
+            self.writer
+                .page_with(self.space, start, Detail::FewEpisodes)?;
         if let Some(next) = next {
             let width = position(next).saturating_sub(position(start));
             self.page_width.store(width.max(1), Ordering::Relaxed);

@@ -2,8 +2,9 @@
 //!
 //! A pattern's score is its BM25 score, in which an inflected form counts for less than the word
 //! itself. Patterns learned together tend to be related, so a matching pattern also receives a
-//! share of the score of the best other match that cites the same episode. Every tie is broken by
-//! id, so equal replicas return equal results.
+//! share of the score of the best other match that cites the same episode. Large patterns neither
+//! give nor receive such a share. Every tie is broken by id, so equal replicas return equal
+//! results.
 //!
 //! Stop words affect the order, but are not enough for a match: such a pattern is only returned if
 //! it receives that share, or if the query has no other words.

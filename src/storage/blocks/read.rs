@@ -26,6 +26,9 @@ pub enum Detail {
     /// kind are pooled in one entry, which is faster and resolves to the same
     /// [`Pattern`](crate::Pattern).
     Episodes,
+    /// Like `Head` for more than [`large_episodes`](crate::model::large_episodes), and otherwise
+    /// like `Episodes`.
+    FewEpisodes,
     /// The exact entries.
     Entries,
 }
@@ -176,7 +179,7 @@ impl LargePattern {
             return Err(damaged(message));
         }
 
-        if detail == Detail::Episodes {
+        if detail != Detail::Entries {
             let mut pools = [None, None];
             for (_, dot) in &mut pairs {
                 let pool = &mut pools[usize::from(dot.actor.is_engine())];

@@ -199,6 +199,11 @@ impl SledIndex {
         Checkpoint::delete(&self.directory)
     }
 
+    /// Makes the renewal in progress fail after its current step.
+    pub fn abandon_renewal(&self) {
+        drop(self.lock_writes().take_successor());
+    }
+
     /// Leaves no bytes of removed rows in the directory: renews the index unless it is in memory,
     /// and deletes all other entries except for `kept`.
     pub fn purge(&self, kept: &BTreeSet<PathBuf>) -> io::Result<()> {

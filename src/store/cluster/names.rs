@@ -44,7 +44,7 @@ impl Cluster<'_> {
     #[doc(hidden)]
     pub fn replica_id(&self) -> Result<String> {
         match self.store.incarnations() {
-            Err(error) if error.is_unsupported() => Ok(self.store.status()?.replica),
+            Err(error) if error.is_unsupported() => Ok(self.store.status_without_roots()?.replica),
             incarnations => Ok(incarnations?.replica.to_string()),
         }
     }

@@ -16,6 +16,8 @@ pub struct View {
     /// `patterns` reflects all changes before this cursor.
     pub cursor: Option<Cursor>,
     pub patterns: Snapshot,
+    /// Whether an application has asked for whole patterns. Otherwise, large ones may be packed.
+    pub is_whole: bool,
     /// The number of deleted episodes for which `patterns` has been redacted.
     pub deleted_count: usize,
     /// The beliefs derived from `patterns`, built on first use.

@@ -13,7 +13,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crate::model::SpaceName;
-use crate::replica::Position;
+use crate::platform::environment::{Limit, lowered};
+use crate::replica::{Position, Replica};
 use crate::storage::{Index, SledIndex, cache_directory, lock};
 use crate::writer::error::Result;
 use crate::writer::handle::Writer;
@@ -26,6 +27,8 @@ const RENEWED_PERCENT: u64 = 250;
 const SLACK_BYTES: u64 = 8 * 1024 * 1024;
 /// The bytes that sled may take in addition to its rows, in segments that it has begun.
 const BASE_BYTES: u64 = 2 * 1024 * 1024;
+/// The most bytes of large patterns that closing copies, which takes about half a second.
+const COPIED_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// How often the size of the index is checked, and the delay after the first failure.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The checks pause once this many have seen no change. The memtable is written back before that.
@@ -117,12 +120,40 @@ impl WriterThread {
     }
 
     /// Completes a renewal that is running or due, because the next process may be too short-lived.
+    /// A bulky index is left to a long-running process, unless it has grown to twice its limit.
     pub fn renew_at_shutdown(&self, renewals: &mut Renewals) {
+        if let Some(sled) = &self.sled
+            && self.is_index_bulky()
+            && sled.size().unwrap_or(0) <= 2 * renewals.limit(self.indexed_entries())
+        {
+            // The thread may have yet to begin its copy.
+            while matches!(&renewals.running, Some(thread) if !thread.is_finished()) {
+                sled.abandon_renewal();
+                thread::sleep(Duration::from_millis(1));
+            }
+            drop(renewals.running.take().map(JoinHandle::join));
+            return;
+        }
+
         self.finish_renewal(renewals);
         if !self.index.is_in_memory() {
             self.renew_if_due(renewals);
             self.finish_renewal(renewals);
         }
+    }
+
+    /// Whether the index is large, and consists mostly of large patterns. Copying it would delay a
+    /// shutdown, and sled opens quickly enough for so few patterns.
+    pub fn is_index_bulky(&self) -> bool {
+        let limit = lowered(Limit::CopiedIndex).unwrap_or(COPIED_BYTES_MAX) as u64;
+        let all = self.live_size().entries;
+        if all <= limit {
+            return false;
+        }
+        // Encoded entries are smaller than those in memory.
+        let size_min = self.index.block_limits().pattern_min as u64 / 4;
+        let sizes = self.replicas.values().flat_map(Replica::entry_sizes);
+        sizes.filter(|size| *size >= size_min).sum::<u64>() > limit.max(all / 2)
     }
 
     /// Waits for the running renewal, if there is one.

@@ -282,7 +282,8 @@ impl WriterThread {
             .unwrap_or_else(PoisonError::into_inner) = reader;
     }
 
-    /// Writes a checkpoint for the next process, unless the existing one is recent enough.
+    /// Writes a checkpoint for the next process, unless the existing one is recent enough, or the
+    /// index is bulky.
     pub fn save_checkpoint(&self) {
         let IndexSource::Directory {
             path,
@@ -297,6 +298,10 @@ impl WriterThread {
         let is_replaced = self.files.check_not_replaced().is_err();
         if is_replaced || disk.must_rebuild() || !disk.is_index_complete().unwrap_or(false) {
             return;
+        }
+
+        if self.checkpoint.is_none() && self.is_index_bulky() {
+            return self.index_source.delete_checkpoint();
         }
 
         let is_recent = |checkpoint: &Checkpoint| {

@@ -253,7 +253,7 @@ fn export(store: &Store, memory: &Memory, path: &Path, cli: &Cli) -> Result<()> 
     memory.export(path)?;
 
     name_shared_memories(store, "export", "mcp --export FILE", cli);
-    for space in store.status()?.spaces {
+    for space in store.status_without_roots()?.spaces {
         let name = space.name.as_str();
         if space.patterns > 0 && !space.name.is_local() && name != memory.space().name() {
             let command = cli.hint(&format!("--space {} mcp --export FILE", quoted(name)));

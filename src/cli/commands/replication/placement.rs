@@ -134,7 +134,7 @@ fn force_drop(store: &Store, spaces: &[SpaceName], is_confirmed: bool, cli: &Cli
         store.existing_space(space)?;
     }
 
-    let mut stored = store.status()?.spaces;
+    let mut stored = store.status_without_roots()?.spaces;
     stored.retain(|status| spaces.contains(&status.name));
     if !stored.is_empty() {
         say!(
@@ -395,7 +395,7 @@ impl<'a> Node<'a> {
 
     /// The status of each of `spaces` that is in the store.
     fn statuses(&self, spaces: &[SpaceName]) -> Result<Vec<SpaceStatus>> {
-        let mut statuses = self.store.status()?.spaces;
+        let mut statuses = self.store.status_without_roots()?.spaces;
         statuses.retain(|status| spaces.contains(&status.name));
         Ok(statuses)
     }

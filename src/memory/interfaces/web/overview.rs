@@ -49,19 +49,21 @@ impl Memories {
     /// Returns a value that changes with every write to a memory.
     pub fn version(&self) -> Result<Value> {
         let served = self.stores.open_served()?.store;
-        let roots_of = |store: &Store| -> Result<String> {
-            let spaces = store.status()?.spaces;
-            Ok(spaces.iter().map(|space| &space.root).join(""))
+        // Unlike a root, these counts need no pattern to be read.
+        let version_of = |store: &Store| -> Result<String> {
+            let spaces = store.status_without_roots()?.spaces.into_iter();
+            let counts = spaces.map(|space| (space.name, space.events, space.patterns, space.lost));
+            Ok(format!("{:?}", counts.collect_vec()))
         };
         let reader = self.stores.attached();
-        let attached = reader.read(|source| roots_of(source.memory.space().store()))?;
-        let mut roots = vec![roots_of(&served)?];
-        roots.extend(attached.into_iter().map(|(_, roots)| roots));
+        let attached = reader.read(|source| version_of(source.memory.space().store()))?;
+        let mut versions = vec![version_of(&served)?];
+        versions.extend(attached.into_iter().map(|(_, version)| version));
         // The settings hold the pins.
         if let Ok(Some(settings)) = served.cluster().existing_settings() {
-            roots.push(settings.replication().root()?.to_string());
+            versions.push(settings.replication().root()?.to_string());
         }
-        Ok(json!({ "version": blake3::hash(roots.concat().as_bytes()).to_string() }))
+        Ok(json!({ "version": blake3::hash(versions.concat().as_bytes()).to_string() }))
     }
 
     /// Describes the machines of each shared memory, and all remotes.

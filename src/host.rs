@@ -10,6 +10,7 @@ mod tenant;
 mod worker;
 
 use std::collections::BTreeMap;
+use std::io::{self, Write};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -20,7 +21,7 @@ use self::worker::Worker;
 use crate::model::SpaceName;
 use crate::monitor::Monitor;
 use crate::net::ConnectionSettings;
-use crate::platform::sync_directory;
+use crate::platform::sync_data;
 use crate::process::PeerState;
 use crate::store::{Store, checked_threshold};
 use crate::writer::{Error, ErrorKind, Result, lock};
@@ -145,7 +146,7 @@ impl Host {
 
     /// Finishes the reports and deletions in progress, gives the connected peers up to three
     /// seconds to receive all writes, and [closes](Store::close) the store. Later writes fail with
-    /// [`ErrorKind::Closed`].
+    /// [`ErrorKind::Closed`]. Waits for the disk, however long that takes.
     ///
     /// Logs a warning if a peer has not confirmed in time. That peer gets the writes from another
     /// node, or after this one's next start.
@@ -170,17 +171,27 @@ impl Host {
 
 /// Starts the thread that updates `monitor`. The readings stop, and grow old, if the disk stalls.
 fn start_readings(store: &Store, monitor: Arc<Monitor>) -> Result<Worker> {
-    let directory = store.directory();
+    let store = store.clone();
     let mut probed_at = Instant::now();
     Worker::start("consilience-monitor", READ_INTERVAL, move || {
-        if let Some(directory) = &directory
-            && probed_at.elapsed() >= READ_INTERVAL
-        {
-            // Only the delay matters. The directory may have been moved, which is harmless.
-            let _ = sync_directory(directory);
+        if probed_at.elapsed() >= READ_INTERVAL {
+            let error = store.directory().and_then(|path| probe_disk(&path).err());
+            let problem = error.map(|error| format!("The disk cannot be written: {error}."));
+            monitor.set_other_problems(Vec::from_iter(problem));
             probed_at = Instant::now();
         }
         monitor.update();
         READ_INTERVAL
     })
+}
+
+/// Writes and syncs one byte, in a file without a name.
+fn probe_disk(directory: &Path) -> io::Result<()> {
+    let mut file = match tempfile::tempfile_in(directory) {
+        // A store that was moved keeps working.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        file => file?,
+    };
+    file.write_all(&[0])?;
+    sync_data(&file)
 }

@@ -23,6 +23,7 @@ pub use self::filter::selection::Selection;
 use self::index::SearchIndex;
 use self::index::background::Background;
 use self::index::indexes::Indexes;
+use self::index::update::Occasion;
 pub use self::over_fetch::over_fetch;
 pub use self::text::excerpt::excerpt;
 pub use self::text::keywords::Keywords;
@@ -84,7 +85,8 @@ impl Search {
         needs_vectors: bool,
         search: impl Fn(&SearchIndex) -> Result<T>,
     ) -> Result<T> {
-        self.indexes.search(space, needs_vectors, search)
+        self.indexes
+            .search(space, needs_vectors, Occasion::InUse, search)
     }
 
     /// Vector search: returns the `count` patterns most similar to `query` among those that are in
@@ -129,14 +131,31 @@ impl Search {
         count: usize,
         selection: &Selection,
     ) -> Result<Vec<SearchHit>> {
-        self.full_text_with(space, words, count, selection, Detail::Episodes)
+        self.search(space, false, |index| {
+            self.rank(space, index, words, count, selection, Detail::Episodes)
+        })
     }
 
-    /// Like [`Self::full_text`], but reads the hits with this `detail`. It must include the
-    /// episodes if `selection` has any.
-    pub fn full_text_with(
+    /// Like [`Self::full_text`], for a `selection` without episodes. The hits may come without
+    /// theirs, and the index is saved only if it outgrows its memory.
+    pub fn full_text_heads(
         &self,
         space: &SpaceName,
+        words: &str,
+        count: usize,
+        selection: &Selection,
+    ) -> Result<Vec<SearchHit>> {
+        debug_assert!(selection.episodes.is_empty());
+        self.indexes
+            .search(space, false, Occasion::Serving, |index| {
+                self.rank(space, index, words, count, selection, Detail::Head)
+            })
+    }
+
+    fn rank(
+        &self,
+        space: &SpaceName,
+        index: &SearchIndex,
         words: &str,
         count: usize,
         selection: &Selection,
@@ -145,18 +164,16 @@ impl Search {
         // Only the required fields, such as a user, restrict the ranking itself. A pattern that the
         // rest of the selection rules out can still boost another one.
         let required = Selection::of_fields(selection.filter.indexed_part().fields.as_ref());
-        self.search(space, false, |index| {
-            let sources = self.selected(space, index, &required)?;
-            let among = self.selected(space, index, selection)?;
-            over_fetch(
-                count,
-                |limit| Ok(index.top_matches(words, limit, sources.as_ref(), among.as_ref())?),
-                |(id, score)| {
-                    let pattern = self.read_selected(space, &id, selection, detail)?;
-                    Ok(pattern.map(|pattern| (pattern, score)))
-                },
-            )
-        })
+        let sources = self.selected(space, index, &required)?;
+        let among = self.selected(space, index, selection)?;
+        over_fetch(
+            count,
+            |limit| Ok(index.top_matches(words, limit, sources.as_ref(), among.as_ref())?),
+            |(id, score)| {
+                let pattern = self.read_selected(space, &id, selection, detail)?;
+                Ok(pattern.map(|pattern| (pattern, score)))
+            },
+        )
     }
 
     /// Returns the sorted ids of a superset of `selection`, or `None` if there are so many that a

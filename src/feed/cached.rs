@@ -224,6 +224,13 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
         self.current()
     }
 
+    /// Keeps a later read that fails from serving the beliefs that were read last.
+    pub(crate) fn discard_cache(&self) {
+        let mut cache = lock(&self.cache);
+        cache.stored = Stored::Withheld;
+        cache.is_stale = true;
+    }
+
     /// Does the writes that passive reads leave undone.
     pub(crate) fn catch_up(&self) {
         self.feed.spaces.tombstones.apply_deletions();

@@ -12,8 +12,8 @@ use crate::writer::{Error, ErrorKind, Result, lock};
 /// The bounds of the pause between two rounds of upkeep.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// The pause is this multiple of the time that a round took, which bounds its share of a core.
-const PAUSE_FACTOR: u32 = 100;
+/// The pause is this multiple of the time that a round took, because failed writes are expensive.
+const PAUSE_FACTOR: u32 = 4;
 
 pub type TenantFeed = Arc<CachedFeed<Arc<BeliefSummary>>>;
 
@@ -22,19 +22,23 @@ pub struct Shared {
     pub default_threshold: Option<Threshold>,
     feeds: Arc<Mutex<Vec<TenantFeed>>>,
     /// Each write of a tenant holds this lock for reading.
-    accepts_writes: RwLock<bool>,
+    accepts_writes: Arc<RwLock<bool>>,
     _upkeep: Worker,
 }
 
 impl Shared {
     pub fn start(quotes_episodes: bool, default_threshold: Option<Threshold>) -> Result<Self> {
         let feeds = Arc::<Mutex<Vec<TenantFeed>>>::default();
-        let all = feeds.clone();
+        let accepts_writes = Arc::new(RwLock::new(true));
+        let (all, gate) = (feeds.clone(), accepts_writes.clone());
         let catch_up = move || {
             let start = Instant::now();
             let feeds = lock(&all).clone();
             for feed in feeds {
-                feed.catch_up();
+                let accepts_writes = gate.read().unwrap_or_else(PoisonError::into_inner);
+                if *accepts_writes {
+                    feed.catch_up();
+                }
             }
             (PAUSE_FACTOR * start.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX)
         };
@@ -43,7 +47,7 @@ impl Shared {
             quotes_episodes,
             default_threshold,
             feeds,
-            accepts_writes: RwLock::new(true),
+            accepts_writes,
             _upkeep: Worker::start("consilience-upkeep", PAUSE_MIN, catch_up)?,
         })
     }

@@ -24,8 +24,8 @@ const SUFFIX_DIGITS: usize = 8;
 ///
 /// [`report`](Self::report) and [`forget`](Self::forget) wait until their changes are durable. The
 /// other methods read memory, after loading the patterns that have changed since the last call.
-/// They write nothing and wait for no commit, unless a large sync is being merged after a local
-/// write, or the index is damaged. No method waits for a peer.
+/// They change no data. They wait for a commit only if the store is damaged, or a large sync is
+/// being merged after a local write. No method waits for a peer.
 ///
 /// A deleted episode is hidden as soon as its deletion has arrived. After the erasure of its space
 /// on another node, a tenant has no beliefs until a background thread has applied that.
@@ -156,6 +156,7 @@ impl Tenant {
             if !store.maintenance().retract_episodes(name, citable)? {
                 return Ok(false);
             }
+            self.0.feed.discard_cache();
 
             let is_local = store.network(&NetworkCall::keeps_local(name.clone()))?;
             if is_local {
@@ -163,6 +164,13 @@ impl Tenant {
             }
             Ok(!is_local)
         })
+    }
+
+    /// Does now what the host's background thread would do for this tenant.
+    #[cfg(feature = "internals")]
+    #[doc(hidden)]
+    pub fn catch_up(&self) {
+        self.0.feed.catch_up();
     }
 
     /// Adds the times of the episodes, a quote, and the suffix of the id.

@@ -442,6 +442,14 @@ impl Local {
         let problem = || Some(prepared.as_ref()?.check(self).err()?.to_string());
         match &call {
             NetworkCall::SettingsProblem => return Ok(crate::model::codec::encode(&problem())),
+            // Reads of beliefs ask this, and must not wait while a starting network saves its keys.
+            NetworkCall::AwaitsFirstSync => {
+                let is_running =
+                    matches!(self.network.try_read(), Ok(network) if network.is_some());
+                if let (Some(prepared), false) = (&prepared, is_running) {
+                    return Ok(crate::model::codec::encode(&prepared.awaits_first_sync()?));
+                }
+            }
             NetworkCall::MergeSharedKey(key) => return self.merge_shared_key(key),
             // A forced drop needs no network, so undoing it needs none either.
             NetworkCall::AddSpace(space)
@@ -475,9 +483,6 @@ impl Local {
             match call {
                 // The settings stay in place, so that a retry after a failure uses them too.
                 _ if call.enters_cluster() => prepared.start(self)?,
-                NetworkCall::AwaitsFirstSync => {
-                    return Ok(crate::model::codec::encode(&prepared.awaits_first_sync()?));
-                }
                 NetworkCall::KeepsLocal(space) => {
                     let is_local = prepared.has_peers() && !prepared.selects(&space)?;
                     return Ok(crate::model::codec::encode(&is_local));

@@ -276,8 +276,10 @@ impl Store {
     /// Returns a summary of the store's contents and health.
     pub fn status(&self) -> Result<Status> {
         // One call for all roots could exceed its timeout.
-        self.quick_status()?
-            .with_roots(|space| self.call(&Call::view(space.clone())))
+        self.quick_status()?.with_roots(|space| match self.local() {
+            Some(local) => local.writer.totals(space),
+            None => self.call(&Call::view(space.clone())),
+        })
     }
 
     /// Like [`Store::status`], for a caller that ignores the roots, which may be wrong.

@@ -16,7 +16,6 @@ use crate::deletion::Shows;
 use crate::model::{Pattern, PatternId};
 use crate::process::{Call, Local};
 use crate::search::{Filter, SearchHit, Selection};
-use crate::storage::Detail;
 use crate::writer::{ErrorKind, Result};
 
 /// The minimum number of candidates that a hybrid query requests from each of the two searches.
@@ -259,7 +258,8 @@ impl QueryBuilder<'_> {
         })
     }
 
-    /// Like [`Self::search`] by text, but the hits may come without their episodes.
+    /// Like [`Self::search`] by text, but the hits may come without their episodes, and are not
+    /// redacted: `beliefs_of_hits` shows nothing of them, and needs to know their number.
     fn search_texts(
         &self,
         text: &str,
@@ -269,10 +269,10 @@ impl QueryBuilder<'_> {
         let read = |local: &Local| {
             local
                 .search
-                .full_text_with(&self.space.name, text, count, selection, Detail::Head)
+                .full_text_heads(&self.space.name, text, count, selection)
         };
         if selection.episodes.is_empty()
-            && let Some(hits) = self.space.read_locally(Shows::content, read)
+            && let Some(hits) = self.space.read_locally(Shows::ids, read)
         {
             return hits;
         }

@@ -211,3 +211,13 @@ fn a_default_threshold_reaches_all_nodes_and_yields_to_a_concurrent_setting() {
         assert_eq!((threshold(to.store()), beliefs(to)), (Ok(0.8), 1));
     }
 }
+
+#[test]
+fn a_failed_read_does_not_fall_back_to_a_forgotten_episode() {
+    let host = host(&Store::in_memory().unwrap());
+    let tenant = host.tenant("s").unwrap();
+    assert_eq!((report(&tenant, 1), tenant.beliefs().len()), (Ok(1), 1));
+    assert_eq!(tenant.forget(["0"]), Ok(true));
+    host.close();
+    assert!(tenant.beliefs().is_empty());
+}

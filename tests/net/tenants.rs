@@ -158,6 +158,7 @@ fn a_space_beyond_the_limit_is_reported_and_revocations_still_spread() {
         host.tenant(name(1024)).unwrap().forget(["other"]),
         Ok(false)
     );
+    assert_eq!(host.tenant("unknown").unwrap().forget(["other"]), Ok(false));
 
     a.cluster().pause_space(&name(1024)).unwrap();
     until("the node is healthy", || host.health().is_ok());

@@ -198,7 +198,7 @@ pub fn check_dump(node: &Node) -> Result<(), Error> {
 
 /// What synced nodes must agree on: the beliefs that a tenant serves, and the roots of its spaces.
 pub fn summary(node: &Node, tenant: usize) -> String {
-    // Reading the roots does the background work of the host.
+    node.host().tenant(TENANTS[tenant]).unwrap().catch_up();
     let space = node.space(tenant).unwrap();
     let tombstones = space.replication().tombstones().unwrap().unwrap();
     let roots = [space, tombstones].map(|space| space.replication().root().unwrap());

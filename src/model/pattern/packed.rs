@@ -262,7 +262,7 @@ fn hex_value(digit: u8) -> Option<u8> {
 }
 
 #[cfg(test)]
-#[allow(dead_code, clippy::duplicate_mod)]
+#[allow(clippy::duplicate_mod)]
 #[path = "../../../tests/support/seeds.rs"]
 mod seeds;
 

@@ -63,6 +63,7 @@ impl Indexes {
         &self,
         space: &SpaceName,
         needs_vectors: bool,
+        occasion: Occasion,
         search: impl Fn(&SearchIndex) -> Result<T>,
     ) -> Result<T> {
         let mut end = end_of(&self.writer, space)?;
@@ -86,7 +87,7 @@ impl Indexes {
                 if !now.reaches(end) {
                     end = now;
                 }
-                self.update(space, &slot, &mut index, end, Occasion::InUse, &|| false)?;
+                self.update(space, &slot, &mut index, end, occasion, &|| false)?;
             }
             if needs_vectors {
                 let loaded = index.load_vectors();
@@ -162,8 +163,7 @@ impl Indexes {
             }
 
             slot.clears.fetch_add(1, Ordering::Relaxed);
-            let mut index = slot.write();
-            *index = SearchIndex::default();
+            *slot.write() = SearchIndex::default();
             delete_index(self.directory.as_deref(), space);
         }
     }
@@ -271,7 +271,9 @@ mod tests {
 
         let held = slot.write();
         let (done, found) = channel();
-        thread::spawn(move || done.send(indexes.search(&space, false, |index| Ok(index.count))));
+        thread::spawn(move || {
+            done.send(indexes.search(&space, false, Occasion::InUse, |index| Ok(index.count)))
+        });
         // The search clones the `Arc` after it has captured the end cursor.
         while Arc::strong_count(&slot) < 3 {
             thread::yield_now();

@@ -41,6 +41,8 @@ const SCAN_SHARE: f32 = 0.85;
 pub enum Occasion {
     /// The space is being searched or written.
     InUse,
+    /// A server's request is searching the space, and should not touch the disk.
+    Serving,
     /// The space has not changed for a while.
     Idle,
     /// The store is being closed, which must not wait for a rebuild.
@@ -71,6 +73,7 @@ impl Occasion {
     /// Whether `index` has enough unsaved changes to be saved on this occasion.
     pub fn should_save(self, index: &SearchIndex) -> bool {
         let factor = match self {
+            Self::Serving => return index.unsaved.bytes > MEMORY_MAX,
             Self::InUse => SAVE_FACTOR_IN_USE,
             Self::Idle | Self::Closing => 1,
         };
@@ -126,7 +129,7 @@ impl Update<'_> {
         };
 
         let rebuild_cost = match self.occasion {
-            Occasion::InUse | Occasion::Idle => index.count,
+            Occasion::InUse | Occasion::Serving | Occasion::Idle => index.count,
             Occasion::Closing => 0,
         };
         let changes_max = BACKLOG_CHANGES + rebuild_cost / PATTERNS_PER_CHANGE;

@@ -24,7 +24,7 @@ pub fn beliefs_of_hits(
                 .members
                 .iter()
                 .find(|member| member.id == stored.id)?;
-            let is_shown = member.text == stored.text
+            let is_shown = member.texts().eq(stored.texts())
                 && stored
                     .text
                     .iter()

@@ -141,6 +141,7 @@ fn a_cached_view_hides_a_deletion_that_is_retracted_only_later() {
     sync(&here, &peer);
     let before = log_size(&here);
     assert!(!shown(&tenant).contains("secret"), "{}", shown(&tenant));
+    assert_eq!(tenant.recall_text("secret umbrella", 1).unwrap().len(), 1);
     assert!(tenant.recall_text("secret", 10).unwrap().is_empty());
     assert_eq!((tenant.beliefs().len(), log_size(&here)), (3, before));
 

@@ -66,11 +66,15 @@ pub fn stranded(node: &Node, now: Now) -> BTreeMap<SpaceName, Option<String>> {
     let Node {
         cluster, spaces, ..
     } = node;
+    let owners = spaces.stored().iter().filter(|space| !space.is_local());
+    let owners: BTreeMap<_, _> = owners.map(|space| (spaces.key(space), space)).collect();
     let mut stranded = BTreeMap::new();
     for id in cluster.peers.select(Peer::is_linked) {
         let neighbor = cluster.node(id);
         let limit = spaces.limit_problem(&neighbor);
         for space in spaces.absent(&neighbor) {
+            // Tombstones have the key of their application space.
+            let space = owners.get(&spaces.key(space)).copied().unwrap_or(space);
             if !space.is_local() && !spaces.awaits_turn(space) {
                 let cause: &mut Option<_> = stranded.entry(space.clone()).or_default();
                 *cause = cause.take().or_else(|| limit.clone());
@@ -90,7 +94,10 @@ pub fn stranded(node: &Node, now: Now) -> BTreeMap<SpaceName, Option<String>> {
 }
 
 pub fn keeps_local(space: &SpaceName, node: &Node, now: Now) -> bool {
-    !is_replicated(space, node) && is_in_cluster(node, now)
+    // An empty space needs no slot, but would lose its tombstones' replicas with its first pattern.
+    let slots = node.spaces.slots();
+    let has_slot = slots.len() < SPACES_MAX || slots.contains(&node.spaces.key(space));
+    !(is_replicated(space, node) && has_slot) && is_in_cluster(node, now)
 }
 
 /// Whether the node knows another member, or is configured with one.

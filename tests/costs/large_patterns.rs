@@ -1,8 +1,11 @@
 //! Patterns that have gained their episodes a few at a time.
 
+use consilience::model::codec::digest;
 use consilience::model::{Actor, Dot, Entries, Entry, EpisodeId, Versions};
+use consilience::platform::environment::{self, Environment, Limit};
+use consilience::storage::Checkpoint;
 use consilience::writer::Writer;
-use consilience::{Observation, Store};
+use consilience::{Feed, Observation, Store};
 
 use crate::log::{CountingLog, cite, space};
 use crate::{allocated, assert_growth, exclusive};
@@ -112,4 +115,89 @@ fn replaying_sending_and_applying_the_events_of_a_pattern_is_linear() {
             assert_eq!(peer.totals(&space(0)).unwrap(), totals);
         })
     });
+}
+
+/// Adds episodes with 32 random digits to one belief, through a feed by meaning.
+fn grow(feed: &Feed, numbers: std::ops::Range<usize>) {
+    let episodes = numbers.map(|number| digest(&number.to_le_bytes()).to_string());
+    let belief = Observation::new("belief")
+        .episodes(episodes)
+        .vector(&[1.0, 2.0])
+        .text("tea");
+    assert_eq!(feed.report([belief]).unwrap().changed, 1);
+}
+
+#[test]
+fn a_recall_after_a_report_costs_the_same_for_a_large_belief() {
+    let _guard = exclusive();
+    assert_growth(500, 2, |size| {
+        let space = Store::in_memory().unwrap().space("default").unwrap();
+        let feed = space.feed("engine").unwrap().by_meaning().unwrap();
+        let recall = || assert_eq!(space.query().text("tea").beliefs().unwrap().len(), 1);
+        grow(&feed, 0..1);
+        grow(&feed, 1..size);
+        recall();
+        grow(&feed, size..size + 2);
+        space.inspect().belief_summaries().unwrap();
+        allocated(recall)
+    });
+}
+
+#[cfg(feature = "net")]
+#[test]
+fn a_host_keeps_20_bytes_for_an_episode_also_after_a_health_check_and_a_failed_report() {
+    const EPISODES: usize = 16_000;
+    let _guard = exclusive();
+    let disk = consilience::storage::TemporaryFiles::default();
+    let store = consilience::sim::store_with_log(disk.clone()).unwrap();
+    let episodes = || (0..EPISODES).map(|number| digest(&number.to_le_bytes()).to_string());
+    for (id, vector) in [("a", [1.0, 0.0]), ("b", [0.0, 1.0])] {
+        let belief = Observation::new(id).episodes(episodes()).vector(&vector);
+        store.space("s").unwrap().observe(belief).unwrap();
+    }
+    let host = consilience::Host::new(store, &consilience::ConnectionSettings::default()).unwrap();
+
+    let region = stats_alloc::Region::new(crate::ALLOCATOR);
+    let tenant = host.tenant("s").unwrap();
+    disk.set_free(Some(0));
+    let run = [Observation::new("a").episodes(["new"]).vector(&[1.0, 0.0])];
+    tenant.report(run, |_| None).unwrap_err();
+    assert_eq!(tenant.beliefs()[0].episode_count, EPISODES + 1);
+    drop(host.health());
+    // This waits for the reading.
+    drop(host);
+
+    let kept = region.change().bytes_allocated - region.change().bytes_deallocated;
+    assert!(kept <= 20 * 2 * EPISODES, "{kept} bytes");
+}
+
+#[test]
+fn closing_copies_the_index_unless_it_has_many_bytes_of_large_patterns() {
+    struct SmallLimit;
+    impl Environment for SmallLimit {
+        fn limit(&self, limit: Limit) -> Option<usize> {
+            (limit == Limit::CopiedIndex).then_some(10_000)
+        }
+    }
+
+    let _guard = exclusive();
+    environment::enter(std::sync::Arc::new(SmallLimit));
+    let directory = tempfile::tempdir().unwrap();
+    for (episodes, has_checkpoint) in [(1, true), (3_000, false)] {
+        let store = Store::open(&directory).unwrap();
+        let space = store.space("default").unwrap();
+        space
+            .observe_all((0..500).map(|id| Observation::new(id.to_string()).episodes(["e"])))
+            .unwrap();
+        grow(
+            &space.feed("engine").unwrap().by_meaning().unwrap(),
+            0..episodes,
+        );
+        assert_eq!(space.len(), Ok(501));
+        store.close();
+        assert_eq!(
+            Checkpoint::open(&directory.path().join("index")).is_ok(),
+            has_checkpoint
+        );
+    }
 }

@@ -21,14 +21,17 @@ fn found(id: &str, episode: &str, vector: [f32; 2]) -> Observation {
 
 #[test]
 fn a_summary_agrees_with_its_belief_after_any_changes() {
-    let space = space();
+    // Reading whole beliefs unpacks all episodes, so a replica does that.
+    let [space, replica] = [space(), space()];
     space.observe(found("other", "e", [-1.0, 0.0])).unwrap();
     let unchanged = space.inspect().belief_summaries().unwrap();
     let mut random = Random::new(1);
     for _ in 0..200 {
         for _ in 0..=random.below(3) {
             let id = random.below(5).to_string();
-            let episodes: Vec<_> = (0..30).map(|_| random.below(300).to_string()).collect();
+            let episodes: Vec<_> = (0..random.pick(&[30, 30, 500]))
+                .map(|_| random.below(400).to_string())
+                .collect();
             match random.below(10) {
                 0 => drop(space.remove(id).unwrap()),
                 1 => space.observe(found(&id, "e", [0.0, 1.0])).unwrap(),
@@ -40,7 +43,8 @@ fn a_summary_agrees_with_its_belief_after_any_changes() {
         }
 
         let summaries = space.inspect().belief_summaries().unwrap();
-        let beliefs = space.current_beliefs().unwrap();
+        pull(&replica, &space);
+        let beliefs = replica.current_beliefs().unwrap();
         assert_eq!(summaries.len(), beliefs.len());
         for (summary, belief) in summaries.iter().zip(beliefs.iter()) {
             let whole = &belief.pattern;
@@ -54,6 +58,15 @@ fn a_summary_agrees_with_its_belief_after_any_changes() {
             );
             assert!(summary.pattern.episodes.is_subset(&whole.episodes));
         }
+
+        let episode = random.below(400).to_string();
+        let mut citing = (*replica.snapshot().unwrap()).clone();
+        citing.retain(|_, pattern| pattern.episodes.contains(episode.as_str()));
+        let query = space.query().citing(&episode);
+        assert!(query.ids().unwrap().iter().eq(citing.keys()));
+        assert_eq!(query.beliefs().unwrap().is_empty(), citing.is_empty());
+        assert_eq!(query.vector(&[1.0, 1.0]).run().unwrap().len(), citing.len());
+
         let [before, after] = [&unchanged, &summaries].map(|all| all.get("other").unwrap());
         assert!(Arc::ptr_eq(before, after));
     }

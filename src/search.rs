@@ -31,12 +31,19 @@ pub use self::threads::{THREADS, in_parallel};
 use self::vectors::Documents;
 pub use self::vectors::SearchHit;
 use crate::model::codec::digest;
-use crate::model::{EpisodeId, Invalid, Metadata, Pattern, PatternId, SpaceName};
-use crate::storage::Detail;
+use crate::model::{Digest, EpisodeId, Invalid, Metadata, Pattern, PatternId, SpaceName};
 use crate::writer::{Result, Writer, lock};
 
 /// A scan reads about this many patterns in the time that it takes to look up one.
 const PATTERNS_PER_LOOKUP: usize = 4;
+
+/// A result of [`Search::text_matches`].
+pub struct TextMatch {
+    pub id: PatternId,
+    pub score: f32,
+    /// The digests of the stored texts, including the quotes of deleted episodes.
+    pub texts: BTreeSet<Digest>,
+}
 
 /// Searches the spaces of a store.
 pub struct Search {
@@ -109,7 +116,7 @@ impl Search {
             };
             let documents = Documents {
                 get: &|number| match index.pattern(number)?.filter(&accept) {
-                    Some(id) => self.read_selected(space, &id, selection, Detail::Episodes),
+                    Some(id) => self.read_selected(space, &id, selection),
                     None => Ok(None),
                 },
                 first_by_id: &|numbers, count| Ok(index.first_by_id(numbers, count)?),
@@ -132,48 +139,52 @@ impl Search {
         selection: &Selection,
     ) -> Result<Vec<SearchHit>> {
         self.search(space, false, |index| {
-            self.rank(space, index, words, count, selection, Detail::Episodes)
+            over_fetch(
+                count,
+                self.ranking(space, index, words, selection)?,
+                |(id, score)| {
+                    let pattern = self.read_selected(space, &id, selection)?;
+                    Ok(pattern.map(|pattern| (pattern, score)))
+                },
+            )
         })
     }
 
-    /// Like [`Self::full_text`], for a `selection` without episodes. The hits may come without
-    /// theirs, and the index is saved only if it outgrows its memory.
-    pub fn full_text_heads(
+    /// Like [`Self::full_text`], for a caller that has the patterns in memory, and checks them
+    /// against `selection` itself. The index is saved only if it outgrows its memory.
+    pub fn text_matches(
         &self,
         space: &SpaceName,
         words: &str,
         count: usize,
         selection: &Selection,
-    ) -> Result<Vec<SearchHit>> {
-        debug_assert!(selection.episodes.is_empty());
-        self.indexes
+    ) -> Result<Vec<TextMatch>> {
+        let best = self
+            .indexes
             .search(space, false, Occasion::Serving, |index| {
-                self.rank(space, index, words, count, selection, Detail::Head)
-            })
+                self.ranking(space, index, words, selection)?(count)
+            })?;
+        let with_texts = |(id, score)| {
+            let texts = self.writer.text_digests(space, &id)?;
+            Ok(TextMatch { id, score, texts })
+        };
+        best.into_iter().map(with_texts).collect()
     }
 
-    fn rank(
+    /// Returns a function that finds a given number of the best matches.
+    fn ranking(
         &self,
         space: &SpaceName,
         index: &SearchIndex,
         words: &str,
-        count: usize,
         selection: &Selection,
-        detail: Detail,
-    ) -> Result<Vec<SearchHit>> {
+    ) -> Result<impl Fn(usize) -> Result<Vec<(PatternId, f32)>>> {
         // Only the required fields, such as a user, restrict the ranking itself. A pattern that the
         // rest of the selection rules out can still boost another one.
         let required = Selection::of_fields(selection.filter.indexed_part().fields.as_ref());
         let sources = self.selected(space, index, &required)?;
         let among = self.selected(space, index, selection)?;
-        over_fetch(
-            count,
-            |limit| Ok(index.top_matches(words, limit, sources.as_ref(), among.as_ref())?),
-            |(id, score)| {
-                let pattern = self.read_selected(space, &id, selection, detail)?;
-                Ok(pattern.map(|pattern| (pattern, score)))
-            },
-        )
+        Ok(move |count| Ok(index.top_matches(words, count, sources.as_ref(), among.as_ref())?))
     }
 
     /// Returns the sorted ids of a superset of `selection`, or `None` if there are so many that a
@@ -202,9 +213,8 @@ impl Search {
         space: &SpaceName,
         id: &PatternId,
         selection: &Selection,
-        detail: Detail,
     ) -> Result<Option<Pattern>> {
-        let pattern = self.writer.get_readable_with(space, id, detail)?;
+        let pattern = self.writer.get_readable(space, id)?;
         Ok(pattern.filter(|pattern| selection.includes(pattern)))
     }
 

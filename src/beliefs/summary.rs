@@ -4,7 +4,7 @@
 //! is compared with its earlier state, and continuations keep each member small.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
@@ -118,23 +118,7 @@ impl BeliefSummary {
         }
         let mut pattern = Pattern::combine(parts.iter())?;
         pattern.id = id.clone();
-
-        let mut newest_first = members
-            .iter()
-            .sorted_by_key(|member| Reverse(member.observed_at));
-        // Collecting is faster than inserting, and the first member usually fills the sample.
-        pattern.episodes = newest_first
-            .next()?
-            .episodes_descending()
-            .take(SAMPLE_SIZE)
-            .collect();
-        let mut others = newest_first.flat_map(|member| member.episodes_descending());
-        while pattern.episodes.len() < SAMPLE_SIZE
-            && let Some(episode) = others.next()
-        {
-            pattern.episodes.insert(episode);
-        }
-        drop(others);
+        pattern.episodes = sample(&members, earlier)?;
 
         let episode_count = match (&members[..], earlier) {
             ([only], _) => only.episode_count(),
@@ -256,6 +240,39 @@ impl BeliefSummaries {
         }
         updated
     }
+}
+
+/// Returns the highest episodes of the members that were observed last.
+fn sample(
+    members: &[Arc<Pattern>],
+    earlier: Option<&BeliefSummary>,
+) -> Option<BTreeSet<EpisodeId>> {
+    let mut members = newest_first(members);
+    let newest = members.next()?;
+    if let Some(earlier) = earlier
+        && newest.episode_count() >= SAMPLE_SIZE
+        && newest_first(&earlier.members)
+            .next()?
+            .episodes_end_like(newest, SAMPLE_SIZE)
+    {
+        return Some(earlier.pattern.episodes.clone());
+    }
+
+    // Collecting is faster than inserting, and the first member usually fills the sample.
+    let mut sample: BTreeSet<_> = newest.episodes_descending().take(SAMPLE_SIZE).collect();
+    let mut others = members.flat_map(|member| member.episodes_descending());
+    while sample.len() < SAMPLE_SIZE
+        && let Some(episode) = others.next()
+    {
+        sample.insert(episode);
+    }
+    Some(sample)
+}
+
+fn newest_first(members: &[Arc<Pattern>]) -> impl Iterator<Item = &Arc<Pattern>> {
+    members
+        .iter()
+        .sorted_by_key(|member| Reverse(member.observed_at))
 }
 
 fn all_episodes(members: &[Arc<Pattern>]) -> impl Iterator<Item = EpisodeId> {

@@ -76,6 +76,8 @@ pub struct FeedSnapshot<P, S = ()> {
 enum Convert<P> {
     Whole(fn(&Pattern) -> Option<P>),
     Summary(fn(&BeliefSummary) -> Option<P>),
+    /// Like `Summary`, for a type that keeps the summary.
+    Shared(fn(&Arc<BeliefSummary>) -> Option<P>),
 }
 
 /// The beliefs of the store, in the form that is converted.
@@ -137,8 +139,8 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
 
     /// Like [`CachedFeed::summarizing`], but neither this call nor [`CachedFeed::current`] writes.
     /// The owner must call [`CachedFeed::catch_up`] from time to time.
-    pub(crate) fn passive(feed: Feed, convert: fn(&BeliefSummary) -> Option<P>) -> Self {
-        let mut cached = Self::converting(feed, Convert::Summary(convert));
+    pub(crate) fn passive(feed: Feed, convert: fn(&Arc<BeliefSummary>) -> Option<P>) -> Self {
+        let mut cached = Self::converting(feed, Convert::Shared(convert));
         cached.reader.spaces.patterns = cached.feed.spaces.patterns.passive();
         cached
     }
@@ -147,7 +149,7 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
         let space = &feed.spaces.patterns;
         // The monitor shows the counters from now on.
         space.store.count(&space.name, |_| {});
-        if matches!(convert, Convert::Summary(_)) {
+        if !matches!(convert, Convert::Whole(_)) {
             // The monitor reports the wait from now on. Each snapshot asks again.
             let _ = space.store.awaits_first_sync();
         }
@@ -362,6 +364,11 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
                     add(&belief.pattern, convert(&belief));
                 }
             }
+            (Stored::Summaries(summaries), Convert::Shared(convert)) => {
+                for belief in overlay_summaries(summaries, unsaved) {
+                    add(&belief.pattern, convert(&belief));
+                }
+            }
             _ => {}
         }
         cache.converted = converted.into();
@@ -375,8 +382,8 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
         let read = || match self.convert {
             _ if !space.exists()? || space.awaits_removals()? => Ok(Stored::Withheld),
             Convert::Whole(_) => space.current_beliefs().map(Stored::Whole),
-            Convert::Summary(_) if space.store.awaits_first_sync()? => Ok(Stored::Withheld),
-            Convert::Summary(_) => space.summaries().map(Stored::Summaries),
+            _ if space.store.awaits_first_sync()? => Ok(Stored::Withheld),
+            _ => space.summaries().map(Stored::Summaries),
         };
         Ok(unless_dropped(read())?.unwrap_or(Stored::Withheld))
     }

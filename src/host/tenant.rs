@@ -48,7 +48,7 @@ impl Tenant {
     pub(super) fn open(space: &Space, shared: Arc<Shared>) -> Result<Self> {
         let feed = Feed::for_tenant(space, ENGINE, shared.default_threshold)?;
         let feed = Arc::new(CachedFeed::passive(feed, |belief| {
-            is_served(belief).then(|| Arc::new(belief.clone()))
+            is_served(belief).then(|| belief.clone())
         }));
         shared.keep_up(feed.clone());
         Ok(Self(Arc::new(Inner {

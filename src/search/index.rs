@@ -307,15 +307,23 @@ impl SearchIndex {
 
     /// Marks the document of `id` stale, if there is one.
     pub fn remove(&mut self, id: &PatternId) -> io::Result<()> {
-        for number in self.postings_at(&keys::pattern(id))? {
-            if self.pattern(number)?.as_ref() == Some(id) {
-                self.total_length -= u64::from(self.lengths[number as usize]);
-                self.lengths[number as usize] = 0;
-                self.live.remove(number as usize);
-                self.count -= 1;
-            }
+        if let Some(number) = self.document(id)? {
+            self.total_length -= u64::from(self.lengths[number as usize]);
+            self.lengths[number as usize] = 0;
+            self.live.remove(number as usize);
+            self.count -= 1;
         }
         Ok(())
+    }
+
+    /// Returns the live document of a pattern.
+    pub fn document(&self, id: &PatternId) -> io::Result<Option<u32>> {
+        for number in self.postings_at(&keys::pattern(id))? {
+            if self.pattern(number)?.as_ref() == Some(id) {
+                return Ok(Some(number));
+            }
+        }
+        Ok(None)
     }
 
     /// Gives a document the next number. The index is incomplete until the runs of `sorter` are

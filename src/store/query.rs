@@ -8,14 +8,14 @@ mod beliefs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use self::beliefs::{beliefs_of_hits, nearest_beliefs};
+use self::beliefs::{beliefs_of_hits, nearest_beliefs, text_digests};
 use super::space::Space;
 use super::space::parse_ids;
 use crate::beliefs::BeliefSummary;
 use crate::deletion::Shows;
 use crate::model::{Pattern, PatternId};
 use crate::process::{Call, Local};
-use crate::search::{Filter, SearchHit, Selection};
+use crate::search::{Filter, SearchHit, Selection, TextMatch};
 use crate::writer::{ErrorKind, Result};
 
 /// The minimum number of candidates that a hybrid query requests from each of the two searches.
@@ -193,8 +193,8 @@ impl QueryBuilder<'_> {
 
         let hits = self.rank(&|ranking, count| match ranking {
             Ranking::Text(text) => {
-                let top = |count| self.search_texts(text, count, &selection);
-                beliefs_of_hits(&beliefs, count, top)
+                let top = |count| self.text_matches(text, count, &selection);
+                beliefs_of_hits(&beliefs, count, &selection, top)
             }
             Ranking::Vector(vector) => nearest_beliefs(&beliefs, vector, count, &selection),
         })?;
@@ -258,25 +258,31 @@ impl QueryBuilder<'_> {
         })
     }
 
-    /// Like [`Self::search`] by text, but the hits may come without their episodes, and are not
-    /// redacted: `beliefs_of_hits` shows nothing of them, and needs to know their number.
-    fn search_texts(
+    /// Like [`Self::search`] by text, without reading the patterns if that is possible.
+    fn text_matches(
         &self,
         text: &str,
         count: usize,
         selection: &Selection,
-    ) -> Result<Vec<SearchHit>> {
+    ) -> Result<Vec<TextMatch>> {
         let read = |local: &Local| {
             local
                 .search
-                .full_text_heads(&self.space.name, text, count, selection)
+                .text_matches(&self.space.name, text, count, selection)
         };
-        if selection.episodes.is_empty()
-            && let Some(hits) = self.space.read_locally(Shows::ids, read)
-        {
-            return hits;
+        if let Some(matches) = self.space.read_locally(Shows::ids, read) {
+            return matches;
         }
-        self.search(Ranking::Text(text), count, selection)
+
+        let hits = self
+            .search(Ranking::Text(text), count, selection)?
+            .into_iter();
+        let matches = hits.map(|(pattern, score)| TextMatch {
+            texts: text_digests(&pattern),
+            id: pattern.id,
+            score,
+        });
+        Ok(matches.collect())
     }
 
     /// Returns the selected patterns with the lowest ids, in order.

@@ -212,6 +212,17 @@ impl Writer {
         }))
     }
 
+    /// Returns the digests of a pattern's texts, without reading the log.
+    pub fn text_digests(&self, space: &SpaceName, id: &PatternId) -> Result<BTreeSet<Digest>> {
+        default_if_damaged(self.read_one(space, id, |reader, number, key| {
+            let head = reader.pattern(number, key, Detail::Head)?;
+            let descriptions = head.iter().flat_map(|head| head.entries.descriptions());
+            Ok(descriptions
+                .filter_map(|description| description.text)
+                .collect())
+        }))
+    }
+
     /// Runs `read` with the number of the space and the key of the pattern, unless that is lost.
     fn read_one<T>(
         &self,

@@ -134,8 +134,8 @@ fn a_recall_after_a_report_costs_the_same_for_a_large_belief() {
         let space = Store::in_memory().unwrap().space("default").unwrap();
         let feed = space.feed("engine").unwrap().by_meaning().unwrap();
         let recall = || assert_eq!(space.query().text("tea").beliefs().unwrap().len(), 1);
-        grow(&feed, 0..1);
-        grow(&feed, 1..size);
+        grow(&feed, 0..size);
+        space.store().maintenance().compact().unwrap();
         recall();
         grow(&feed, size..size + 2);
         space.inspect().belief_summaries().unwrap();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use consilience::sim::Random;
-use consilience::{Observation, QueryBuilder, Space, Store};
+use consilience::{Filter, Observation, QueryBuilder, Space, Store};
 
 use crate::support::pull;
 
@@ -142,4 +142,32 @@ fn a_repeated_report_is_matched_again_after_its_pattern_has_changed_meaning() {
         .unwrap();
     assert_eq!(feed.report(run).unwrap().changed, 1);
     assert_eq!(space.current_beliefs().unwrap().len(), 2);
+}
+
+#[test]
+fn a_search_follows_the_time_and_the_text_of_a_large_pattern() {
+    let space = space();
+    let feed = space.feed("engine").unwrap().by_meaning().unwrap();
+    let day = |number: u32| SystemTime::UNIX_EPOCH + number * Duration::from_secs(24 * 3600);
+    for today in 1..5 {
+        let episodes = (0..150 * today).map(|number| number.to_string());
+        let report = found("p", "e", [1.0, 0.0])
+            .episodes(episodes)
+            .text("tea")
+            .at(day(today));
+        assert_eq!(feed.report([report]).unwrap().changed, 1);
+
+        for (since, count) in [(today, 1), (today + 1, 0)] {
+            let filter = Filter::observed(day(since)..);
+            for (filter, count) in [(filter.clone(), count), (!filter, 1 - count)] {
+                let query = space.query().filter(filter);
+                assert_eq!(query.ids().unwrap().len(), count);
+                assert_eq!(query.text("tea").beliefs().unwrap().len(), count);
+            }
+        }
+    }
+
+    space.observe(Observation::new("p").text("coffee")).unwrap();
+    let count = |word| space.query().text(word).beliefs().unwrap().len();
+    assert_eq!((count("tea"), count("coffee")), (0, 1));
 }

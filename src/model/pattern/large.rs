@@ -82,6 +82,11 @@ impl Pattern {
         }
     }
 
+    /// Returns `true` only if both patterns have the same `count` highest episodes.
+    pub(crate) fn episodes_end_like(&self, other: &Self, count: usize) -> bool {
+        matches!((self.packed(), other.packed()), (Some(own), Some(theirs)) if own.ends_like(theirs, count))
+    }
+
     /// Returns the episodes that `other` does not cite, in any order.
     pub(crate) fn episodes_not_in(&self, other: &Self) -> Vec<EpisodeId> {
         match (self.packed(), other.packed()) {

@@ -78,6 +78,19 @@ impl PackedEpisodes {
             .kmerge_by(|a, b| a > b)
     }
 
+    /// Returns `true` only if both sets have the same `count` highest ids. Decodes none.
+    pub fn ends_like(&self, other: &Self, count: usize) -> bool {
+        let [own, theirs] = [self, other].map(|set| {
+            set.groups().map(move |group| {
+                (
+                    &group.template,
+                    group.records.rchunks(count * group.width).next(),
+                )
+            })
+        });
+        own.eq(theirs)
+    }
+
     /// Whether any id passes `test`. Allocates nothing.
     pub fn any(&self, mut test: impl FnMut(&str) -> bool) -> bool {
         let mut buffer = [0; NAME_MAX];
@@ -312,6 +325,7 @@ mod tests {
 
                 let [(packed, expected), (other, others)] = &sets;
                 assert_eq!(packed.len(), expected.len());
+                assert!(!packed.ends_like(other, 1) || expected.last() == others.last());
                 assert!(packed.iter().eq(expected.iter().cloned()));
                 assert!(packed.iter_descending().eq(expected.iter().rev().cloned()));
                 assert!(expected.iter().all(|id| packed.contains(id.as_str())));

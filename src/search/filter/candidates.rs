@@ -1,7 +1,8 @@
 //! Evaluates a filter on the search index, without reading patterns.
 //!
-//! The result is exact, except for values that share their ordered key with the limit of a range.
-//! Those documents stay candidates, and the caller checks the patterns that it returns.
+//! The result is exact, except for values that share their ordered key with the limit of a range,
+//! and for the times of large patterns. Those documents stay candidates, and the caller checks the
+//! patterns that it returns.
 
 use std::cmp::Ordering;
 use std::io;
@@ -68,6 +69,9 @@ impl Condition {
                     &OrderedKey::observed(0).prefix,
                     (start.map(time_key), end.map(time_key)),
                 )?;
+                if with_undecided {
+                    set.extend(positions(index.large()?));
+                }
             }
             Self::Not(inner) => {
                 set = inner.documents(index, !with_undecided)?;

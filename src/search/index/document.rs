@@ -48,9 +48,11 @@ impl Document {
         add_key(&keys::pattern(&pattern.id), &[]);
         let mut episodes = Vec::new();
         if pattern.is_large() {
-            // Its blocks already are an index by episode.
+            // Its blocks already are an index by episode. Without its time either, the document
+            // stays valid while the pattern grows.
             add_key(keys::LARGE, &[]);
             pattern.episodes.clear();
+            pattern.observed_at = None;
         }
         for episode in &pattern.episodes {
             let episode = digest(episode.as_str().as_bytes());

@@ -32,7 +32,7 @@ pub mod kind {
     pub const VECTORS: u8 = 9;
 }
 
-/// The posting list of the large patterns, which are in no list of an episode.
+/// The posting list of the large patterns, which are in no list of an episode or a time.
 pub const LARGE: &[u8] = &[kind::EPISODE];
 
 pub fn number(number: u32) -> [u8; 5] {

@@ -118,7 +118,8 @@ impl Update<'_> {
     }
 
     /// Returns the patterns that changed between the index and `end`, and the cursor after them.
-    /// Returns `None` if they are unknown, or if a rebuild is cheaper.
+    /// Returns `None` if they are unknown, or if a rebuild is cheaper. Leaves out the large
+    /// patterns that have only grown.
     fn backlog(
         &self,
         index: &SearchIndex,
@@ -159,6 +160,20 @@ impl Update<'_> {
                 break;
             }
             cursor = changes.cursor;
+        }
+
+        let large = index.large()?;
+        if !large.is_empty() {
+            for id in self
+                .writer
+                .growth(self.space, &ids, index.cursor)
+                .into_keys()
+            {
+                if matches!(index.document(&id)?, Some(number) if large.binary_search(&number).is_ok())
+                {
+                    ids.remove(&id);
+                }
+            }
         }
         Ok(Some((ids.into_iter().collect(), cursor)))
     }

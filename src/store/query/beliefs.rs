@@ -3,33 +3,37 @@
 use std::collections::BTreeSet;
 
 use crate::beliefs::BeliefSummaries;
-use crate::model::{Embedding, Quote};
-use crate::search::{SearchHit, Selection};
+use crate::model::codec::content_digest;
+use crate::model::{Content, Digest, Embedding, Pattern, Quote};
+use crate::search::{SearchHit, Selection, TextMatch};
 use crate::writer::Result;
 
 /// Returns the beliefs of the best stored patterns. `top` returns a given number of those.
 pub fn beliefs_of_hits(
     beliefs: &BeliefSummaries,
     count: usize,
-    top: impl Fn(usize) -> Result<Vec<SearchHit>>,
+    selection: &Selection,
+    top: impl Fn(usize) -> Result<Vec<TextMatch>>,
 ) -> Result<Vec<SearchHit>> {
     let mut requested = count;
     loop {
         let hits = top(requested)?;
         let mut seen = BTreeSet::new();
-        let visible = hits.iter().filter_map(|(stored, score)| {
+        let visible = hits.iter().filter_map(|stored| {
             let belief = beliefs.get(stored.id.as_str())?;
             // A match must not reveal a text that the belief hides.
             let member = belief
                 .members
                 .iter()
                 .find(|member| member.id == stored.id)?;
-            let is_shown = member.texts().eq(stored.texts())
-                && stored
+            let is_shown = text_digests(member) == stored.texts
+                && selection.includes(member)
+                && member
                     .text
                     .iter()
                     .all(|text| Quote::is_allowed(text, |id| belief.cites(id)));
-            (is_shown && seen.insert(&belief.pattern.id)).then(|| (belief.pattern.clone(), *score))
+            (is_shown && seen.insert(&belief.pattern.id))
+                .then(|| (belief.pattern.clone(), stored.score))
         });
 
         let found: Vec<_> = visible.take(count).collect();
@@ -38,6 +42,13 @@ pub fn beliefs_of_hits(
         }
         requested = requested.saturating_mul(4);
     }
+}
+
+pub fn text_digests(pattern: &Pattern) -> BTreeSet<Digest> {
+    let texts = pattern.texts().cloned().map(Content::Text);
+    texts
+        .map(|text| content_digest(&pattern.id, &text))
+        .collect()
 }
 
 /// Compares the embeddings in memory. The index would return each continuation with its episodes.

@@ -75,7 +75,7 @@ fn uuid(random: &mut Rng) -> String {
 fn per_tenant(count: usize, mut work: impl FnMut(usize, &str) -> Result) -> Result<f64> {
     let start = cpu_time();
     for number in 0..count {
-        work(number, &format!("tenant-{number}"))?;
+        work(number, &format!("tenant{number}"))?;
     }
     Ok((cpu_time() - start) / count as f64)
 }

@@ -176,14 +176,14 @@ fn closing_copies_the_index_unless_it_has_many_bytes_of_large_patterns() {
     struct SmallLimit;
     impl Environment for SmallLimit {
         fn limit(&self, limit: Limit) -> Option<usize> {
-            (limit == Limit::CopiedIndex).then_some(10_000)
+            (limit == Limit::CopiedIndex).then_some(200_000)
         }
     }
 
     let _guard = exclusive();
     environment::enter(std::sync::Arc::new(SmallLimit));
     let directory = tempfile::tempdir().unwrap();
-    for (episodes, has_checkpoint) in [(1, true), (3_000, false)] {
+    for (episodes, has_checkpoint) in [(1, true), (8_000, false)] {
         let store = Store::open(&directory).unwrap();
         let space = store.space("default").unwrap();
         space

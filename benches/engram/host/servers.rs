@@ -138,7 +138,7 @@ impl Server for Connection {
 
     fn recall_text(&self, tenant: &str, word: &str) -> Result<usize> {
         let sql = "SELECT id FROM words WHERE words MATCH ? ORDER BY rank LIMIT ?";
-        let query = format!("tenant:\"{tenant}\" AND text:{word}");
+        let query = format!("tenant:{tenant} AND text:{word}");
         read_beliefs(self, tenant, &strings(self, sql, params![query, RECALLED])?)
     }
 

@@ -47,7 +47,7 @@ impl Deletions {
     ) -> Result<()> {
         self.read_sentinels(writer)?;
         episodes.retain(|episode| !self.erased.is_deleted(episode.as_str()));
-        if self.cursor.is_some() {
+        if self.cursor.is_some() && !episodes.is_empty() {
             self.queued.extend(search.citing(&self.space, &episodes)?);
         }
 

@@ -96,13 +96,15 @@ impl Update<'_> {
             Ok((self.report)(SCAN_SHARE * batch.fraction)?)
         };
 
-        if let Some((ids, cursor)) = self.backlog(index, end)? {
+        if let Some((mut ids, cursor)) = self.backlog(index, end)? {
+            index.unsaved.changes += ids.len();
+            let still_valid = self.only_grown(index, &ids)?;
+            ids.retain(|id| !still_valid.contains(id));
             for id in &ids {
                 (self.report)(0.0)?;
                 index.remove(id)?;
             }
             read_by_id(self.writer, self.space, &ids, |batch| add(index, batch))?;
-            index.unsaved.changes += ids.len();
             index.cursor = Some(cursor);
         } else if self.occasion == Occasion::Closing {
             return Ok(());
@@ -118,8 +120,7 @@ impl Update<'_> {
     }
 
     /// Returns the patterns that changed between the index and `end`, and the cursor after them.
-    /// Returns `None` if they are unknown, or if a rebuild is cheaper. Leaves out the large
-    /// patterns that have only grown.
+    /// Returns `None` if they are unknown, or if a rebuild is cheaper.
     fn backlog(
         &self,
         index: &SearchIndex,
@@ -161,21 +162,30 @@ impl Update<'_> {
             }
             cursor = changes.cursor;
         }
+        Ok(Some((ids.into_iter().collect(), cursor)))
+    }
 
+    /// Returns the patterns among `changed` that are indexed as large, and have only grown since.
+    fn only_grown(
+        &self,
+        index: &SearchIndex,
+        changed: &[PatternId],
+    ) -> Result<BTreeSet<PatternId>> {
         let large = index.large()?;
+        let mut grown = BTreeSet::new();
         if !large.is_empty() {
             for id in self
                 .writer
-                .growth(self.space, &ids, index.cursor)
+                .growth(self.space, changed, index.cursor)
                 .into_keys()
             {
                 if matches!(index.document(&id)?, Some(number) if large.binary_search(&number).is_ok())
                 {
-                    ids.remove(&id);
+                    grown.insert(id);
                 }
             }
         }
-        Ok(Some((ids.into_iter().collect(), cursor)))
+        Ok(grown)
     }
 
     /// Completes `index` with `runs`, in a new file or in memory.

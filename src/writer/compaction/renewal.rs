@@ -29,6 +29,8 @@ const SLACK_BYTES: u64 = 8 * 1024 * 1024;
 const BASE_BYTES: u64 = 2 * 1024 * 1024;
 /// The most bytes of large patterns that closing copies, which takes about half a second.
 const COPIED_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// A pattern counts as large from this fraction of that limit, which is about 200 UUIDs.
+const LARGE_PATTERNS_PER_LIMIT: u64 = 4096;
 /// How often the size of the index is checked, and the delay after the first failure.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The checks pause once this many have seen no change. The memtable is written back before that.
@@ -123,6 +125,7 @@ impl WriterThread {
     /// A bulky index is left to a long-running process, unless it has grown to twice its limit.
     pub fn renew_at_shutdown(&self, renewals: &mut Renewals) {
         if let Some(sled) = &self.sled
+            && !sled.is_in_memory()
             && self.is_index_bulky()
             && sled.size().unwrap_or(0) <= 2 * renewals.limit(self.indexed_entries())
         {
@@ -150,8 +153,7 @@ impl WriterThread {
         if all <= limit {
             return false;
         }
-        // Encoded entries are smaller than those in memory.
-        let size_min = self.index.block_limits().pattern_min as u64 / 4;
+        let size_min = limit / LARGE_PATTERNS_PER_LIMIT;
         let sizes = self.replicas.values().flat_map(Replica::entry_sizes);
         sizes.filter(|size| *size >= size_min).sum::<u64>() > limit.max(all / 2)
     }

@@ -60,11 +60,6 @@ fn the_commands_for_patterns_cut_nothing() {
     ] {
         writeln!(transcript, "$ {arguments}\n{}", narrow(store, arguments)).unwrap();
     }
-    std::fs::write(
-        "/work/main/src/cli/tests/patterns/terminal.txt",
-        &transcript,
-    )
-    .unwrap();
     assert!(transcript == include_str!("terminal.txt"), "{transcript}");
 }
 

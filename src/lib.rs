@@ -220,8 +220,8 @@ pub use keys::SharedKey;
 #[cfg(feature = "net")]
 pub use model::{Channel, SavedSpaces};
 pub use model::{
-    Contribution, Digest, EpisodeId, Label, Metadata, Pattern, PatternId, Snapshot, SpaceName,
-    Summary, Text,
+    Contribution, Digest, EpisodeId, Field, FieldValue, Label, Metadata, Pattern, PatternId,
+    Snapshot, SpaceName, Summary, Text, WrittenValue,
 };
 pub use monitor::Monitor;
 #[cfg(feature = "net")]

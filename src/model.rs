@@ -49,6 +49,7 @@ pub use part::Part;
 pub(crate) use pattern::EpisodeForm;
 pub use pattern::contribution::Contribution;
 pub use pattern::large::large_episodes;
+pub use pattern::value::{Field, FieldValue, WrittenValue};
 pub use pattern::{Growth, Pattern, Snapshot};
 pub use planned::Planned;
 #[cfg(any(feature = "net", feature = "exchange"))]

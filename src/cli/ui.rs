@@ -9,3 +9,4 @@ mod layout;
 pub mod output;
 pub mod signals;
 pub mod terminal;
+pub mod values;

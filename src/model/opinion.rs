@@ -119,6 +119,11 @@ pub(super) fn time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D:
 }
 
 impl Opinion {
+    /// Returns the strength, unless it only repeats the confidence, as it does by default.
+    pub(crate) fn own_strength(&self) -> Option<f64> {
+        (self.confidence != Some(self.strength)).then(|| self.strength.get())
+    }
+
     /// The earliest timestamp with which another opinion of the replica outranks this one.
     pub(crate) fn next_time(&self) -> u64 {
         (self.at + 1).min(TIME_MAX)

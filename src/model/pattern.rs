@@ -9,6 +9,8 @@
 pub mod contribution;
 pub mod large;
 mod packed;
+mod provenance;
+pub mod value;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +19,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use self::packed::PackedEpisodes;
+use self::provenance::{Provenance, writes};
 use super::description::quote::Quote;
 use super::description::{Content, Description};
 use super::embedding::{Embedding, are_similar, mean};
@@ -62,7 +65,7 @@ pub struct Pattern {
     #[serde(default)]
     pub other_texts: Vec<Text>,
     /// Application-defined metadata. Among different concurrent objects, the object with the most
-    /// evidence wins and `is_conflict` is set.
+    /// evidence wins and `is_conflict` is set. [`Pattern::values`] has them all.
     #[serde(default)]
     pub metadata: Option<Metadata>,
     #[serde(default)]
@@ -89,6 +92,8 @@ pub(crate) struct Sources {
     /// Each index into `text` followed by `other_texts`, with a replica that has written that text.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     text_authors: Vec<(usize, ReplicaId)>,
+    #[serde(default)]
+    provenance: Provenance,
     /// Whether the read has left out deleted episodes or quotes that are still stored.
     #[serde(skip)]
     pub is_redacted: bool,
@@ -152,20 +157,8 @@ impl Pattern {
         let manual_episodes = (has_entry(false) && (has_entry(true) || !has_manual_writes))
             .then(|| entries.manual_entries().episodes());
 
-        // Rank by evidence, then by recency.
-        let mut descriptions: Vec<&Description> = entries.descriptions().collect();
-        descriptions.sort_by_key(|d| {
-            let at = d.stamp.map(|stamp| stamp.at);
-            (
-                Reverse(d.weight),
-                Reverse(at),
-                d.embedding,
-                d.label.clone(),
-                d.text,
-                d.metadata,
-            )
-        });
-
+        let provenance = Provenance::read(&entries, |digest| contents.get(digest));
+        let mut descriptions = ranked(&entries);
         let (are_similar, mean) = compare_embeddings(&descriptions, &contents);
         let lowest = descriptions.iter().filter_map(|d| d.embedding).min();
         if !are_similar {
@@ -225,6 +218,7 @@ impl Pattern {
                 manual_episodes,
                 dissenters: dissenters(&text_authors),
                 text_authors,
+                provenance,
                 is_redacted: false,
                 form: EpisodeForm::Listed,
             }),
@@ -251,6 +245,7 @@ impl Pattern {
         self.sources.opinions = opinions.into_values().collect();
         (self.confidence, self.strength) = summaries(&self.sources.opinions);
         self.observed_at = last_observed(&growth.entries, &self.sources.opinions);
+        self.sources.provenance.update_authors(&growth.entries);
         (count == growth.episode_count).then_some(self)
     }
 
@@ -268,6 +263,7 @@ impl Pattern {
         let opinions = Vec::from_iter(opinion);
         let (confidence, strength) = summaries(&opinions);
         let description = observation.description.unwrap_or_default();
+        let provenance = Provenance::of_new(&description, replica);
 
         Self {
             id: observation.pattern,
@@ -283,6 +279,7 @@ impl Pattern {
             metadata: description.metadata,
             sources: Box::new(Sources {
                 opinions,
+                provenance,
                 ..Sources::default()
             }),
         }
@@ -305,6 +302,7 @@ impl Pattern {
                 manual_episodes: None,
                 dissenters: self.sources.dissenters.clone(),
                 text_authors: self.sources.text_authors.clone(),
+                provenance: self.sources.provenance.clone(),
                 is_redacted: self.sources.is_redacted,
                 form: EpisodeForm::Listed,
             }),
@@ -361,8 +359,13 @@ impl Pattern {
             combined.sources.has_manual_writes |= pattern.sources.has_manual_writes;
             combined.observed_at = combined.observed_at.max(pattern.observed_at);
             let is_continuation = Part::of_continuation(&pattern.id).is_some();
-            if !is_continuation && pattern.label_score() > combined.label_score() {
-                combined.label.clone_from(&pattern.label);
+            if !is_continuation
+                && pattern.label_score() > combined.label_score()
+                && let Some(label) = &pattern.label
+            {
+                combined.label = Some(label.clone());
+                let provenance = &mut combined.sources.provenance;
+                provenance.copy_labels(&pattern.sources.provenance, label);
             }
             let text_score =
                 |pattern: &Self| letters(pattern.text.as_ref().map_or("", Text::as_str));
@@ -407,6 +410,23 @@ impl Pattern {
     }
 }
 
+/// Returns the descriptions, ranked by evidence and then by recency.
+fn ranked(entries: &Entries) -> Vec<&Description> {
+    let mut descriptions: Vec<&Description> = entries.descriptions().collect();
+    descriptions.sort_by_key(|d| {
+        let at = d.stamp.map(|stamp| stamp.at);
+        (
+            Reverse(d.weight),
+            Reverse(at),
+            d.embedding,
+            d.label.clone(),
+            d.text,
+            d.metadata,
+        )
+    });
+    descriptions
+}
+
 /// Returns the latest time among the descriptions in `entries` and `opinions`.
 fn last_observed(entries: &Entries, opinions: &[Opinion]) -> Option<u64> {
     let stamps = entries
@@ -421,17 +441,10 @@ fn last_observed(entries: &Entries, opinions: &[Opinion]) -> Option<u64> {
 
 /// Returns the sorted pairs of an index into `texts` and an author of that text.
 fn text_authors(entries: &Entries, texts: &[Digest]) -> Vec<(usize, ReplicaId)> {
-    let authors = entries.iter().filter_map(|(_, entry)| {
-        let description = entry.description.as_ref()?;
-        let index = texts
-            .iter()
-            .position(|text| Some(*text) == description.text)?;
-        let author = description.stamp.map(|stamp| stamp.by);
-        Some((
-            index,
-            author.or(entry.opinion.map(|opinion| opinion.replica))?,
-        ))
-    });
+    let authors =
+        writes(entries, |description| description.text.as_ref()).filter_map(|(digest, author)| {
+            Some((texts.iter().position(|text| text == digest)?, author?))
+        });
     let mut authors: Vec<_> = authors.collect();
     authors.sort_unstable();
     authors.dedup();

@@ -36,7 +36,7 @@ mod _native {
         changes::{Change, Watch},
         memory::{Fact, Memory, Model},
         observation::Observation,
-        pattern::{Belief, PastChange, Pattern},
+        pattern::{Belief, PastChange, Pattern, WrittenValue},
         placement::Placement,
         run_command,
         space::{Feed, Report, Space},

@@ -1,5 +1,5 @@
-//! The read-only classes `Pattern`, `Belief` and `PastChange`, and conversions for ids, metadata,
-//! filters and pickling.
+//! The read-only classes `Pattern`, `Belief`, `PastChange` and `WrittenValue`, and conversions for
+//! ids, metadata, filters and pickling.
 
 use std::fmt::Write;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use consilience::{CurrentBelief, Filter, Metadata, PatternGroup};
+use consilience_memory::inspect::value_json;
 use pyo3::conversion::FromPyObjectOwned;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -103,6 +104,13 @@ impl Pattern {
             .map(Some)
     }
 
+    /// Every current value with its author, including the concurrent values that the other
+    /// attributes hide or average.
+    #[getter]
+    fn values(&self) -> Vec<WrittenValue> {
+        self.0.values().into_iter().map(WrittenValue).collect()
+    }
+
     /// Whether nodes wrote conflicting descriptions. To resolve the conflict, observe the pattern
     /// again with a text, an embedding or metadata.
     #[getter]
@@ -165,6 +173,43 @@ impl Pattern {
     #[classmethod]
     fn _from_bytes(_: &Bound<PyType>, bytes: &[u8]) -> PyResult<Self> {
         unpickle::<consilience::Pattern>(bytes).map(Self::from)
+    }
+}
+
+/// A value that a node has written. See `Pattern.values`.
+#[pyclass(frozen, eq, module = "consilience")]
+#[derive(Clone, PartialEq)]
+pub struct WrittenValue(consilience::WrittenValue);
+
+#[pymethods]
+impl WrittenValue {
+    /// "confidence", "label", "embedding", "text", "metadata", or "strength" if that differs from
+    /// the confidence.
+    #[getter]
+    fn field(&self) -> &'static str {
+        self.0.value.field().name()
+    }
+
+    /// The value: a `float`, a `str`, a `list` of floats or a `dict`.
+    #[getter]
+    fn value<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        let json = value_json(&self.0.value).to_string();
+        py.import("json")?.call_method1("loads", (json,))
+    }
+
+    /// The id of the replica that wrote the value, or `None` if that is not recorded.
+    #[getter]
+    fn replica(&self) -> Option<&str> {
+        self.0.replica.as_deref()
+    }
+
+    fn __repr__(&self, py: Python) -> PyResult<String> {
+        let value = self.value(py)?.repr()?;
+        let replica = self.replica().unwrap_or("unknown");
+        Ok(format!(
+            "<WrittenValue {} {value} by {replica}>",
+            self.field()
+        ))
     }
 }
 
@@ -293,6 +338,8 @@ pub struct PastChange {
     text: Option<String>,
     /// Whether the change set an embedding.
     has_embedding: bool,
+    /// The values that the change set. An embedding is listed only until it is replaced.
+    values: Vec<WrittenValue>,
     /// Whether the original event is unavailable, for example after log compaction. Only the parts
     /// that have not been replaced or removed since are then known.
     is_partial: bool,
@@ -318,6 +365,7 @@ impl PastChange {
 impl From<consilience::PastChange> for PastChange {
     fn from(change: consilience::PastChange) -> Self {
         Self {
+            values: change.values().into_iter().map(WrittenValue).collect(),
             replica: change.replica,
             at: change.at,
             episodes: texts(change.episodes),

@@ -19,8 +19,8 @@ use super::handle::Writer;
 use super::system::time;
 use crate::model::codec::{content_digest, encode, key, unique_dot};
 use crate::model::{
-    Actor, Content, Digest, Dot, Entries, Entry, EpisodeId, Event, Hash4, Label, Parts, PatternId,
-    Removed, SpaceName, Text,
+    Actor, Content, Digest, Dot, Entries, Entry, EpisodeId, Event, FieldValue, Hash4, Label,
+    Metadata, Parts, PatternId, Removed, SpaceName, Text, WrittenValue,
 };
 use crate::replica::{Record, Storage};
 use crate::storage::Detail;
@@ -64,6 +64,12 @@ pub struct PastChange {
     /// Concurrent changes survive it, and so do manual ones if it undoes an engine's writes.
     #[serde(default)]
     pub is_removal: bool,
+    #[serde(default)]
+    embedding: Option<Vec<f32>>,
+    #[serde(default)]
+    metadata: Option<Metadata>,
+    #[serde(default)]
+    strength: Option<f64>,
 }
 
 impl Writer {
@@ -107,11 +113,7 @@ impl Writer {
                     | Record::Fetched(state),
                 ) if state.pattern == *id => {
                     history.read_state(&state.entries);
-                    let texts = state.entries.iter();
-                    let texts =
-                        texts.filter_map(|(dot, entry)| Some((dot.clone(), text_of(entry)?)));
-                    history.snapshot_texts.extend(texts);
-                    history.add_texts(id, state.contents);
+                    history.add_contents(id, state.contents);
                 }
                 Some(
                     Record::Snapshot {
@@ -122,7 +124,7 @@ impl Writer {
                     history.authors.note_all(&state.entries);
                 }
                 Some(Record::Contents(pattern, contents)) if pattern == *id => {
-                    history.add_texts(id, contents);
+                    history.add_contents(id, contents);
                 }
                 Some(Record::CatchUp(_)) => {
                     history.citing.clear();
@@ -140,18 +142,16 @@ impl Writer {
         let (entries, contents) = stored
             .map(|stored| (stored.entries, stored.contents))
             .unwrap_or_default();
-        for digest in entries
-            .descriptions()
-            .filter_map(|description| description.text)
-        {
-            // The event that wrote the text may have been compacted away.
-            if !history.texts.contains_key(&digest)
-                && let Some(place) = contents.get(&digest)
-                && let Some(text) = reader
-                    .content(id, &digest, *place)?
-                    .and_then(Content::into_text)
-            {
-                history.texts.insert(digest, text);
+        for (digest, place) in &contents {
+            // The scan skips embeddings, and an event may have been compacted away.
+            if !history.contents.contains_key(digest) {
+                let is_text = entries.descriptions().any(|old| old.text == Some(*digest));
+                match reader.content(id, digest, *place) {
+                    Err(error) if error.kind() == io::ErrorKind::InvalidData && !is_text => {}
+                    content => history
+                        .contents
+                        .extend(content?.map(|content| (*digest, content))),
+                }
             }
         }
 
@@ -176,14 +176,15 @@ struct Arrival {
 /// The state of a log scan for one pattern.
 #[derive(Default)]
 struct History {
-    /// Each change with its dot and text digest. The replica id and the text are resolved at the
-    /// end, because they may only appear in later records.
-    changes: Vec<(PastChange, Dot, Option<Digest>)>,
+    /// Each change with its dot and the digests of its text and metadata. The replica id and the
+    /// digests are resolved at the end, because they may only appear in later records.
+    changes: Vec<(PastChange, Dot, Vec<Digest>)>,
     arrivals: BTreeMap<Dot, Arrival>,
-    texts: BTreeMap<Digest, Text>,
-    /// The digest of each entry's text in snapshots and fetched states. After log compaction or a
-    /// catch-up, these are the only source of a text that a later event replaces.
-    snapshot_texts: BTreeMap<Dot, Digest>,
+    /// The texts and metadata in the log, and the current embeddings.
+    contents: BTreeMap<Digest, Content>,
+    /// The digests of each entry's text and metadata in snapshots and fetched states. After log
+    /// compaction or a catch-up, these are the only source of a value that a later event replaces.
+    snapshot_contents: BTreeMap<Dot, BTreeSet<Digest>>,
     authors: Authors,
     /// The entries that have not been replaced, each with the index of the change that wrote it.
     live_entries: BTreeMap<Dot, (usize, Entry)>,
@@ -217,7 +218,7 @@ impl History {
 
         self.original_dots
             .extend([unique_dot(&dot, hash), dot.clone()].map(|alias| (alias, dot.clone())));
-        self.add_texts(id, contents);
+        self.add_contents(id, contents);
         let mut change = PastChange::new(&writes);
         change.is_removal = writes.is_empty() && self.is_removal(&removes);
         for (old, Removed { parts, .. }) in removes {
@@ -234,7 +235,8 @@ impl History {
         change.concurrent = self.overlapping(dot.actor, &writes);
 
         let number = self.changes.len();
-        self.changes.push((change, dot.clone(), text_of(&writes)));
+        self.changes
+            .push((change, dot.clone(), text_and_metadata(&writes).collect()));
         for episode in &writes.episodes {
             let citing = self.citing.entry(episode.clone()).or_default();
             citing.push(dot.clone());
@@ -276,6 +278,8 @@ impl History {
             unseen: unseen.cloned().collect(),
         };
         for (dot, entry) in entries.iter() {
+            let digests = self.snapshot_contents.entry(dot.clone()).or_default();
+            digests.extend(text_and_metadata(entry));
             if !self.original_dots.contains_key(dot) {
                 self.arrived_entries.insert(dot.clone(), entry.clone());
             }
@@ -309,8 +313,15 @@ impl History {
             last.is_removal = true;
         }
         let logged: Vec<Dot> = self.changes.iter().map(|(_, dot, _)| dot.clone()).collect();
-        for (position, (mut change, dot, text)) in self.changes.drain(..).enumerate() {
-            change.text = text.and_then(|digest| self.texts.get(&digest).cloned());
+        let surviving: BTreeMap<&Dot, &Entry> = entries
+            .iter()
+            .map(|(dot, entry)| (self.original_dots.get(dot).unwrap_or(dot), entry))
+            .collect();
+        for (position, (mut change, dot, digests)) in self.changes.drain(..).enumerate() {
+            change.set_contents(digests, &self.contents);
+            if let Some(entry) = surviving.get(&dot) {
+                change.set_contents(entry.contents(), &self.contents);
+            }
             let rivals = change
                 .concurrent
                 .iter()
@@ -399,10 +410,13 @@ impl History {
         numbers
     }
 
-    /// Indexes the texts among `contents` by their digests.
-    fn add_texts(&mut self, id: &PatternId, contents: impl IntoIterator<Item = Content>) {
-        let text = |content: Content| Some((content_digest(id, &content), content.into_text()?));
-        self.texts.extend(contents.into_iter().filter_map(text));
+    /// Indexes the texts and metadata among `contents` by their digests.
+    fn add_contents(&mut self, id: &PatternId, contents: impl IntoIterator<Item = Content>) {
+        for content in contents {
+            if !matches!(content, Content::Embedding(_)) {
+                self.contents.insert(content_digest(id, &content), content);
+            }
+        }
     }
 
     /// Reconstructs the changes that are not in the log, oldest first. `entries` is the current
@@ -410,7 +424,6 @@ impl History {
     fn partial(&self, entries: &Entries) -> Vec<(Option<Dot>, PastChange)> {
         let partial = |entry: &Entry| PastChange {
             is_partial: true,
-            text: text_of(entry).and_then(|digest| self.texts.get(&digest).cloned()),
             ..PastChange::new(entry)
         };
 
@@ -423,9 +436,10 @@ impl History {
         let mut changes = Vec::new();
         for (dot, entry) in surviving {
             let mut change = partial(entry);
-            // A replaced text is shown, but the text of a removed pattern is not.
-            if exists && let Some(digest) = self.snapshot_texts.get(dot) {
-                change.text = self.texts.get(digest).cloned();
+            change.set_contents(entry.contents(), &self.contents);
+            // A replaced value is shown, but the values of a removed pattern are not.
+            if exists && let Some(digests) = self.snapshot_contents.get(dot) {
+                change.set_contents(digests.iter().copied(), &self.contents);
             }
 
             changes.push((Some(dot.clone()), change));
@@ -457,6 +471,40 @@ impl History {
 }
 
 impl PastChange {
+    /// Returns the values that the change sets, like [`Pattern::values`](crate::Pattern::values).
+    ///
+    /// An embedding is listed only until it is replaced or removed, because an engine can write
+    /// thousands of them to one pattern.
+    pub fn values(&self) -> Vec<WrittenValue> {
+        let values = [
+            self.confidence.map(FieldValue::Confidence),
+            self.label.clone().map(FieldValue::Label),
+            self.embedding.clone().map(FieldValue::Embedding),
+            self.text.clone().map(FieldValue::Text),
+            self.metadata.clone().map(FieldValue::Metadata),
+            self.strength.map(FieldValue::Strength),
+        ];
+        let named = values.into_iter().flatten().map(|value| WrittenValue {
+            value,
+            replica: self.replica.clone(),
+        });
+        named.collect()
+    }
+
+    fn set_contents(
+        &mut self,
+        digests: impl IntoIterator<Item = Digest>,
+        known: &BTreeMap<Digest, Content>,
+    ) {
+        for content in digests.into_iter().filter_map(|digest| known.get(&digest)) {
+            match content {
+                Content::Embedding(embedding) => self.embedding = Some(embedding.to_f32()),
+                Content::Text(text) => self.text = Some(text.clone()),
+                Content::Metadata(metadata) => self.metadata = Some(metadata.clone()),
+            }
+        }
+    }
+
     /// Describes the values that `entry` writes.
     fn new(entry: &Entry) -> Self {
         let description = entry.description.as_deref();
@@ -475,6 +523,9 @@ impl PastChange {
             concurrent: Vec::new(),
             text: None,
             has_embedding: description.is_some_and(|d| d.embedding.is_some()),
+            embedding: None,
+            metadata: None,
+            strength: entry.opinion.and_then(|opinion| opinion.own_strength()),
         }
     }
 }
@@ -482,4 +533,10 @@ impl PastChange {
 /// The digest of the text that `entry` sets.
 fn text_of(entry: &Entry) -> Option<Digest> {
     entry.description.as_ref()?.text
+}
+
+/// The digests of the contents of `entry` that the history shows even after they are replaced.
+fn text_and_metadata(entry: &Entry) -> impl Iterator<Item = Digest> {
+    let description = entry.description.iter();
+    description.flat_map(|description| description.text.into_iter().chain(description.metadata))
 }

@@ -1,6 +1,8 @@
 //! The `diff` command. The comparison of a dump with a store previews a restore, so it covers
 //! everything that `load --restore` takes from the dump.
 
+mod sides;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
@@ -86,6 +88,7 @@ pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
         );
     }
 
+    let writers = sides::writers(&first, &second)?;
     let mut rows = Vec::new();
     for (ours, theirs) in &pairs {
         let our_lines = lines(ours).context(a.display())?;
@@ -96,12 +99,11 @@ pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
             .context(b.display())?;
         // Local spaces differ between nodes that are in sync.
         let is_losses_only = is_whole_dump && !all.iter().any(|name| *name == ours.name());
-        rows.extend(pattern_rows(
-            ours.name(),
-            is_losses_only,
-            &our_lines,
-            &their_lines.unwrap_or_default(),
-        ));
+        let their_lines = their_lines.unwrap_or_default();
+        for mut row in pattern_rows(ours.name(), is_losses_only, &our_lines, &their_lines) {
+            sides::add(&mut row, [Some(ours), theirs.as_ref()], &writers, cli)?;
+            rows.push(row);
+        }
         if is_preview {
             rows.extend(threshold_row(ours, theirs.as_ref())?);
         }
@@ -237,7 +239,8 @@ fn pattern_rows(
     rows
 }
 
-/// Shortens a field of the dump line `own` to what distinguishes it from `other`.
+/// Shortens a field of the dump line `own` to what distinguishes it from `other`. Scripts rely
+/// on these summaries, in a piped table and in the keys `first` and `second`.
 fn differing_value(field: &str, own: &Value, other: &Value) -> String {
     let [own, other] = [own, other].map(|line| items(field, &line[field]));
     let [own, other] = [&own - &other, &other - &own].map(|items| items.iter().join(", "));

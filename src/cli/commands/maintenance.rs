@@ -11,6 +11,7 @@ use std::time::SystemTime;
 use consilience::platform::Visibility;
 use consilience::{Damage, ErrorKind, Loaded, Maintenance, Space, Store};
 use consilience_memory::backup::{self, Backup};
+use consilience_memory::inspect::Writers;
 use consilience_memory::semantic::preserving_embeddings;
 use consilience_memory::sharing::{self, Listed, SharedMemories, SharedMemory};
 use consilience_memory::support::files::{display_name, replace_with};
@@ -239,7 +240,7 @@ fn load_file(
 
     let mut differences = Differences::default();
     if options.overwrite {
-        differences = Differences::review(backup.dumps(), options.yes)?;
+        differences = Differences::review(backup.dumps(), &Writers::read(store)?, options.yes)?;
     } else if options.restore {
         differences = Differences::count(backup.dumps())?;
     }

@@ -6,7 +6,6 @@
 
 pub mod changes;
 pub mod conflicts;
-mod contributions;
 pub mod erase;
 pub mod filters;
 pub mod history;

@@ -12,4 +12,5 @@ mod overwrite;
 #[cfg(target_os = "linux")]
 mod terminal;
 mod texts;
+mod values;
 pub mod writers;

@@ -1,10 +1,11 @@
-//! Looks up the writers and the beliefs of patterns, for the command line and the web UI.
+//! Looks up the writers, the values and the beliefs of patterns, for all views of them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use consilience::{Pattern, Space, Store};
+use consilience::{Field, FieldValue, Pattern, Space, Store, WrittenValue};
+use serde_json::Value;
 
 use crate::error::Result;
 use crate::support::store::{default_if_offline, saved_peers};
@@ -48,6 +49,13 @@ impl Writers {
         self
     }
 
+    /// Adds the names that another store knows, which replace those of the same replicas.
+    #[must_use]
+    pub fn with_names_of(mut self, other: Self) -> Self {
+        self.names.extend(other.names);
+        self
+    }
+
     /// Returns the name of a replica, if both are known.
     pub fn name(&self, replica: Option<&str>) -> Option<&str> {
         self.names.get(replica?).map(String::as_str)
@@ -66,6 +74,27 @@ impl Writers {
             None if is_own => "this node".into(),
             name => name.or(replica).unwrap_or("unknown").into(),
         }
+    }
+}
+
+/// Returns the distinct values of one field, in the order of `values`.
+pub fn distinct_values(values: &[WrittenValue], field: Field) -> Vec<&FieldValue> {
+    let mut distinct = Vec::new();
+    for WrittenValue { value, .. } in values {
+        if value.field() == field && !distinct.contains(&value) {
+            distinct.push(value);
+        }
+    }
+    distinct
+}
+
+/// Converts a value to JSON, in full.
+pub fn value_json(value: &FieldValue) -> Value {
+    let text = value.to_string();
+    match value.field() {
+        Field::Label | Field::Text => text.into(),
+        // The text has the shortest form of each `f32`, which widening it would lose.
+        _ => serde_json::from_str(&text).unwrap_or_else(|_| text.into()),
     }
 }
 

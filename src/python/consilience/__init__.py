@@ -29,6 +29,7 @@ from ._native import (
     Space,
     Store,
     Watch,
+    WrittenValue,
     in_memory,
     open,
 )
@@ -83,6 +84,7 @@ __all__ = [
     "TimeoutError",
     "UnreachableError",
     "Watch",
+    "WrittenValue",
     "in_memory",
     "open",
 ]

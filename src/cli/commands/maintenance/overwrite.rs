@@ -3,7 +3,11 @@
 //! A restore only adds what is missing. Overwriting follows it, as ordinary writes to the patterns
 //! that the user has seen. Such a write cannot delete a value that the dump does not have.
 
-use consilience::{Dumps, ErrorReason, Observation, Pattern, PatternId, Space, Text};
+use consilience::{
+    Dumps, ErrorReason, Field, FieldValue, Observation, Pattern, PatternId, Space, Text,
+    WrittenValue,
+};
+use consilience_memory::inspect::{Writers, distinct_values};
 use itertools::Itertools;
 
 use crate::commands::diff::around_difference;
@@ -13,6 +17,8 @@ use crate::ui::terminal::{confirm, say};
 
 /// The patterns per write. Even with the longest texts, they fit into a call to another process.
 const BATCH_SIZE: usize = 64;
+/// The fields that overwriting replaces.
+const FIELDS: [Field; 4] = [Field::Label, Field::Text, Field::Embedding, Field::Metadata];
 
 /// The patterns whose descriptions or confidences differ from those in a dump.
 #[derive(Default)]
@@ -34,84 +40,7 @@ struct Rewrite {
     /// The texts, if there are several. An observation has only one.
     conflict: Vec<Text>,
     /// The values that the user has agreed to lose.
-    replaced: Vec<(Field, Vec<String>)>,
-}
-
-#[derive(Clone, Copy)]
-enum Field {
-    Label,
-    Text,
-    Embedding,
-    Metadata,
-}
-
-impl Field {
-    const ALL: [Self; 4] = [Self::Label, Self::Text, Self::Embedding, Self::Metadata];
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Label => "label",
-            Self::Text => "text",
-            Self::Embedding => "embedding",
-            Self::Metadata => "metadata",
-        }
-    }
-
-    /// Returns the current value, followed by the conflicting ones.
-    fn values(self, pattern: &Pattern) -> Vec<String> {
-        match self {
-            Self::Label => pattern.label.iter().map(ToString::to_string).collect(),
-            Self::Text => pattern
-                .text
-                .iter()
-                .chain(&pattern.other_texts)
-                .map(ToString::to_string)
-                .collect(),
-            Self::Embedding => pattern
-                .embedding
-                .iter()
-                .map(|vector| format!("{vector:?}"))
-                .collect(),
-            Self::Metadata => pattern
-                .metadata
-                .iter()
-                .map(|fields| serde_json::json!(fields).to_string())
-                .collect(),
-        }
-    }
-
-    /// Adds this field of `pattern` to `observation`.
-    fn copy(self, pattern: &Pattern, observation: Observation) -> Observation {
-        match (self, pattern) {
-            (
-                Self::Label,
-                Pattern {
-                    label: Some(label), ..
-                },
-            ) => observation.label(label),
-            (
-                Self::Text,
-                Pattern {
-                    text: Some(text), ..
-                },
-            ) => observation.text(text),
-            (
-                Self::Embedding,
-                Pattern {
-                    embedding: Some(vector),
-                    ..
-                },
-            ) => observation.vector(vector),
-            (
-                Self::Metadata,
-                Pattern {
-                    metadata: Some(fields),
-                    ..
-                },
-            ) => observation.metadata(fields),
-            _ => observation,
-        }
-    }
+    replaced: Vec<(Field, Vec<FieldValue>)>,
 }
 
 impl Differences {
@@ -126,7 +55,7 @@ impl Differences {
     }
 
     /// Plans the writes, shows them, and fails unless the user agrees or `is_confirmed` is set.
-    pub fn review(dumps: &Dumps<'_>, is_confirmed: bool) -> Result<Self> {
+    pub fn review(dumps: &Dumps<'_>, writers: &Writers, is_confirmed: bool) -> Result<Self> {
         let spaces = dumps.spaces().filter(|(_, to, _)| !to.is_local()).count();
         let why = format!("--overwrite changes one space, but the dump has {spaces}: add --space");
         require(spaces <= 1, Code::Usage, why)?;
@@ -136,24 +65,18 @@ impl Differences {
             let replaced = differences.compare(space, &dumped, &stored);
             let mut observation = Observation::new(&dumped.id);
             let mut conflict = Vec::new();
-            for (field, values) in &replaced {
-                let restored = field.values(&dumped);
-                let new = restored.join("\", \"");
-                let mut old = values
-                    .iter()
-                    .filter(|old| !restored.contains(old))
-                    .join("\", \"");
-                if old.is_empty() {
-                    old = values.join("\", \"");
-                }
-                let [old, new] = [around_difference(&old, &new), around_difference(&new, &old)];
-                let change = format!("{}: {} \"{old}\" -> \"{new}\"", dumped.id, field.name());
-                say!("{}", printable(&change));
-                if restored.len() > 1 {
-                    say!("  conflicting texts that are restored: {}", restored.len());
+            for (field, _) in &replaced {
+                preview(*field, &dumped, &stored, writers);
+                if *field == Field::Text && !dumped.other_texts.is_empty() {
                     conflict.extend(dumped.text.iter().chain(&dumped.other_texts).cloned());
                 }
-                observation = field.copy(&dumped, observation);
+                observation = match shown(*field, &dumped).first() {
+                    Some(FieldValue::Label(label)) => observation.label(label),
+                    Some(FieldValue::Text(text)) => observation.text(text),
+                    Some(FieldValue::Embedding(vector)) => observation.vector(vector),
+                    Some(FieldValue::Metadata(fields)) => observation.metadata(fields),
+                    _ => observation,
+                };
             }
             if !replaced.is_empty() {
                 differences.space = Some(space.clone());
@@ -192,30 +115,35 @@ impl Differences {
         space: &Space,
         dumped: &Pattern,
         stored: &Pattern,
-    ) -> Vec<(Field, Vec<String>)> {
+    ) -> Vec<(Field, Vec<FieldValue>)> {
+        let (saved, held) = (dumped.values(), stored.values());
         let mut changed = Vec::new();
         let mut is_extended = false;
-        for field in Field::ALL {
-            // Formatting every embedding would take longer than the restore.
-            if matches!(field, Field::Embedding) && dumped.embedding == stored.embedding {
-                continue;
-            }
-            let old = field.values(dumped);
-            let current = field.values(stored);
-            if current.is_empty() || current == old {
+        for field in FIELDS {
+            let restored = shown(field, dumped);
+            let old = distinct_values(&saved, field);
+            let current = distinct_values(&held, field);
+            let has_new = current
+                .iter()
+                .any(|value| !old.contains(value) && !restored.contains(value));
+            if current.is_empty() || !has_new && shown(field, stored) == restored {
                 continue;
             }
             if old.is_empty() {
                 is_extended = true;
             } else {
-                changed.push((field, current));
+                changed.push((field, current.into_iter().cloned().collect()));
             }
         }
         self.extended += usize::from(is_extended);
 
         // The restore adds the confidences of the nodes that have none.
-        let saved = confidences(dumped);
-        if !saved.is_empty() && confidences(stored).iter().any(|held| !saved.contains(held)) {
+        let is_confidence = |each: &WrittenValue| each.value.field() == Field::Confidence;
+        if saved.iter().any(is_confidence)
+            && held
+                .iter()
+                .any(|each| is_confidence(each) && !saved.contains(each))
+        {
             self.reassessed
                 .push((space.name().into(), dumped.id.clone()));
         }
@@ -240,9 +168,10 @@ impl Differences {
                     let Some(stored) = space.get(id)? else {
                         continue;
                     };
+                    let held = stored.values();
                     if replaced
                         .iter()
-                        .all(|(field, seen)| field.values(&stored) == *seen)
+                        .all(|(field, seen)| seen.iter().eq(distinct_values(&held, *field)))
                     {
                         observations.push(observation.clone());
                         if !conflict.is_empty() {
@@ -295,10 +224,48 @@ impl Differences {
     }
 }
 
-/// Returns the confidence of each node that has one.
-fn confidences(pattern: &Pattern) -> Vec<(String, f64)> {
-    let nodes = pattern.contributions().into_iter();
-    nodes
-        .filter_map(|node| node.replica.zip(node.confidence))
-        .collect()
+/// Returns what a pattern shows in a field, which is what overwriting can write: all its texts, but
+/// only one value of another field. An embedding can be the mean of several.
+fn shown(field: Field, pattern: &Pattern) -> Vec<FieldValue> {
+    match field {
+        Field::Label => Vec::from_iter(pattern.label.clone().map(FieldValue::Label)),
+        Field::Embedding => Vec::from_iter(pattern.embedding.clone().map(FieldValue::Embedding)),
+        Field::Metadata => Vec::from_iter(pattern.metadata.clone().map(FieldValue::Metadata)),
+        Field::Text => {
+            let texts = pattern.text.iter().chain(&pattern.other_texts);
+            texts.cloned().map(FieldValue::Text).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Prints each stored value of a field that is going to be replaced, with its author.
+fn preview(field: Field, dumped: &Pattern, stored: &Pattern, writers: &Writers) {
+    let restored = shown(field, dumped);
+    let mut replaced = stored.values();
+    replaced.retain(|each| each.value.field() == field);
+    if replaced.iter().any(|each| !restored.contains(&each.value)) {
+        replaced.retain(|each| !restored.contains(&each.value));
+    }
+
+    let (id, name) = (&dumped.id, field.name());
+    let texts = restored.iter().map(ToString::to_string).collect_vec();
+    for each in replaced {
+        let old = each.value.to_string();
+        let new = texts
+            .iter()
+            .map(|new| around_difference(new, &old))
+            .join("\", \"");
+        let old = around_difference(&old, &texts.concat());
+        let node = writers.describe(each.replica.as_deref());
+        let change = format!("{id}: {name} \"{old}\" -> \"{new}\", replacing a write of {node}");
+        say!("{}", printable(&change));
+    }
+
+    let count = distinct_values(&dumped.values(), field).len();
+    if restored.len() > 1 {
+        say!("  conflicting texts that are restored: {count}");
+    } else if count > 1 {
+        say!("  the dump has {count} concurrent values, which `diff` lists: only this one returns");
+    }
 }

@@ -9,13 +9,13 @@ use consilience_memory::support::store::shared_spaces;
 use itertools::Itertools;
 use serde_json::json;
 
-use super::contributions::contributions;
 use crate::failure::Result;
 use crate::options::Cli;
 use crate::stores::selected::open_to_read;
 use crate::stores::source::{named_space, read, report_other_spaces, space};
 use crate::ui::output::Stdout;
 use crate::ui::terminal::say;
+use crate::ui::values;
 
 pub fn conflicts(cli: &Cli) -> Result<()> {
     let store = read(cli.store()?)?;
@@ -32,11 +32,10 @@ pub fn conflicts(cli: &Cli) -> Result<()> {
         let Conflict::Descriptions(id) = conflict else {
             continue;
         };
-        let pattern = space.get(&id)?;
-        let nodes = pattern
+        let stored = space.get(&id)?;
+        let pattern = stored
             .as_ref()
-            .map(|pattern| contributions(pattern, &writers, cli));
-        let pattern = pattern.filter(|pattern| !pattern.other_texts.is_empty());
+            .filter(|pattern| !pattern.other_texts.is_empty());
         let texts = pattern
             .iter()
             .flat_map(|pattern| pattern.text.iter().chain(&pattern.other_texts));
@@ -50,14 +49,18 @@ pub fn conflicts(cli: &Cli) -> Result<()> {
             };
             format!("nodes set different texts; choose one with `{command}`")
         };
-        rows.push(json!({
+        let mut row = json!({
             "conflict": "descriptions",
             "patterns": [id],
-            "label": pattern.as_ref().map(|pattern| &pattern.label),
+            "label": pattern.map(|pattern| &pattern.label),
             "problem": problem,
             "texts": texts,
-            "nodes": nodes,
-        }));
+            "nodes": null,
+        });
+        if let Some(stored) = &stored {
+            values::add_authors(&mut row, stored, &writers, cli);
+        }
+        rows.push(row);
     }
     if rows.is_empty() && may_have_others {
         say!("the personal memory has no conflict");

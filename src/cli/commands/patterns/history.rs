@@ -1,9 +1,11 @@
 //! `consilience history`: which nodes changed a pattern, and how.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
-use consilience::{EpisodeId, ErrorKind, PastChange, Pattern, Space, Store, Text};
+use consilience::{
+    EpisodeId, ErrorKind, Field, FieldValue, PastChange, Pattern, Space, Store, Text, WrittenValue,
+};
 use consilience_memory::Kind;
 use consilience_memory::inspect::Writers;
 use consilience_memory::support::store::{all_changes, default_if};
@@ -18,6 +20,7 @@ use crate::options::{Cli, Since};
 use crate::stores::source::{Source, read, space};
 use crate::ui::output::{Stdout, printable, rounded};
 use crate::ui::terminal::say;
+use crate::ui::values;
 
 /// The summary of a change whose effect is not known in detail.
 const REMOVES_OLDER: &str = "removes older changes";
@@ -89,7 +92,9 @@ fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &C
             "complete": partial == 0,
             "text": change.text,
         });
-        if !cli.json {
+        if cli.json {
+            row["values"] = values::to_json(&change.values(), &writers);
+        } else {
             row["change"] = describe(change, is_fact).into();
             row["replica"] = writers.describe(change.replica.as_deref()).into();
         }
@@ -104,7 +109,7 @@ fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &C
 
     if cli.is_for_terminal() {
         let fields = "number=change time replica=node removes removed=retracts episodes=cites \
-                      confidence label embedding text concurrent_with";
+                      confidence strength label embedding text metadata concurrent_with";
         cli.blocks(fields, rows)?;
     } else {
         cli.rows("number=# time replica=node change concurrent_with", rows)?;
@@ -139,9 +144,13 @@ fn prepare_block(row: &mut Value, change: &PastChange, is_fact: bool) {
     if change.has_embedding {
         row["embedding"] = "set".into();
     }
+    for WrittenValue { value, .. } in change.values() {
+        row[value.field().name()] = values::plain(&value).into();
+    }
     if is_fact && change.text.is_some() {
         row["episodes"] = Value::Null;
         row["confidence"] = Value::Null;
+        row["strength"] = Value::Null;
     }
 }
 
@@ -202,26 +211,27 @@ fn describe(change: &PastChange, is_fact: bool) -> String {
         1..=3 => Some(format!("{what} {}", episodes.iter().join(", "))),
         count => Some(format!("{what} {count} episodes")),
     };
-    let parts = [
+    let effects = [
         change.is_removal.then(|| "removes the pattern".into()),
         list("cites", &change.episodes),
         list("removes", &change.removed),
-        change
-            .confidence
-            .map(|confidence| format!("confidence {confidence:.3}")),
-        change
-            .label
-            .as_ref()
-            .map(|label| format!("label \"{label}\"")),
-        change.has_embedding.then(|| "embedding".into()),
-        change
-            .text
-            .as_ref()
-            .map(|text| format!("text \"{}\"", preview(text.as_ref()))),
     ];
-    let parts = match &parts {
-        [.., Some(text)] if is_fact => text.clone(),
-        _ => parts.iter().flatten().join("; "),
+
+    let mut written = BTreeMap::new();
+    for WrittenValue { value, .. } in change.values() {
+        let summary = match &value {
+            FieldValue::Text(text) => format!("text \"{}\"", preview(text.as_ref())),
+            value => values::named(value),
+        };
+        written.insert(value.field(), summary);
+    }
+    if change.has_embedding {
+        written.insert(Field::Embedding, "embedding".into());
+    }
+
+    let parts = match written.get(&Field::Text) {
+        Some(text) if is_fact => text.clone(),
+        _ => effects.iter().flatten().chain(written.values()).join("; "),
     };
     match (change.is_partial, parts.is_empty()) {
         (true, true) => "partial: no details remain".into(),

@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use consilience::{Change, Cursor, Filter, Hit, Pattern, PatternId, Space, Store};
+use consilience::{Change, Cursor, FieldValue, Filter, Hit, Pattern, PatternId, Space, Store};
 use consilience_memory::home::RunOptions;
-use consilience_memory::inspect::{RankedBelief, Writers, ranked_beliefs};
+use consilience_memory::inspect::{RankedBelief, Writers, ranked_beliefs, value_json};
 use consilience_memory::semantic::ModelDirectory;
 use consilience_memory::support::files::display_name;
 use consilience_memory::support::store::{default_if_too_old, shared_spaces};
@@ -18,7 +18,6 @@ use consilience_memory::{Kind, Memory, Reader, SearchResult, Searcher, Source, d
 use itertools::Itertools;
 use serde_json::{Value, json};
 
-use super::contributions::contributions;
 use super::filters::Filters;
 use super::ids::Exact;
 use crate::failure::{Code, Failure, Result, ensure};
@@ -27,9 +26,9 @@ use crate::options::{Cli, Since};
 use crate::stores::source::{named_space, open_to_watch, space, space_to_read};
 use crate::stores::{selected, source};
 use crate::ui::indexing::with_progress;
-use crate::ui::input;
 use crate::ui::output::{TERMINAL_CHARS, count_progress, printable, rounded, row};
 use crate::ui::terminal::say;
+use crate::ui::{input, values};
 
 /// How long `search` embeds new facts before it answers. A million would take an hour.
 const EMBEDDING_TIME: Duration = Duration::from_mins(5);
@@ -45,12 +44,10 @@ pub fn get(patterns: &[String], exact: Exact, cli: &Cli) -> Result<()> {
             continue;
         };
         let mut row = row(&pattern);
-        row["nodes"] = contributions(&pattern, &writers, cli);
+        values::add_authors(&mut row, &pattern, &writers, cli);
         if cli.json {
-            let numbers = pattern
-                .embedding
-                .map(|vector| vector.into_iter().map(shortest_decimal).collect());
-            row["embedding"] = numbers.unwrap_or(Value::Null);
+            let embedding = pattern.embedding.map(FieldValue::Embedding);
+            row["embedding"] = json!(embedding.as_ref().map(value_json));
         }
         let fields = "pattern label confidence highest_confidence=highest_of_any_node strength dimensions conflict episodes text other_texts metadata nodes";
         cli.block(fields, &row)?;

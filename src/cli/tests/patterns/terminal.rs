@@ -10,7 +10,7 @@ use super::writers::three_writers;
 use crate::{Served, command_of, ok, until};
 
 /// Runs a command in a terminal, and checks that every line of its stdout fits.
-fn narrow(store: &Path, arguments: &str) -> String {
+pub fn narrow(store: &Path, arguments: &str) -> String {
     let program = env!("CARGO_BIN_EXE_consilience");
     let line = format!("stty cols 80 rows 24; '{program}' {arguments} 2>/dev/null");
     let mut script = command_of("script".as_ref(), store);

@@ -2,14 +2,16 @@
 //!
 //! Every list comes in pages, so a response is small however large the space or the belief is.
 
-use consilience::{Pattern, Space, excerpt};
+use consilience::{Field, FieldValue, Pattern, Space, WrittenValue, excerpt};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::api::{EXCERPT_CHARS, Memories, limited, seconds};
 use crate::error::Result;
 use crate::graph::pattern::Kind;
-use crate::interfaces::inspect::{RankedBelief, Writers, ranked_beliefs};
+use crate::interfaces::inspect::{
+    RankedBelief, Writers, distinct_values, ranked_beliefs, value_json,
+};
 use crate::support::store::{all_changes, shared_spaces};
 
 /// The beliefs, patterns or changes in one page.
@@ -184,20 +186,24 @@ fn belief_row(belief: &RankedBelief, writers: &Writers) -> Value {
 }
 
 fn pattern_row(pattern: &Pattern, writers: &Writers) -> Value {
-    let contributions = pattern.contributions();
-    let texts = pattern.text.iter().chain(&pattern.other_texts).map(|text| {
-        let authors = contributions
-            .iter()
-            .filter(|each| each.texts.contains(text));
-        let nodes = authors.map(|each| writers.describe(each.replica.as_deref()));
-        json!({ "text": text, "nodes": limited(nodes, MAX_NODES) })
-    });
+    let values = pattern.values();
+    let versions = |field| {
+        let rows = distinct_values(&values, field).into_iter().map(|value| {
+            let equal = values.iter().filter(|each| each.value == *value);
+            let nodes = equal.map(|each| writers.describe(each.replica.as_deref()));
+            json!({ "text": value_text(value), "nodes": limited(nodes, MAX_NODES) })
+        });
+        limited(rows, MAX_NODES)
+    };
     json!({
         "id": pattern.id,
         "label": pattern.label,
-        "texts": limited(texts, MAX_NODES),
-        // As text, because JavaScript would round large integers.
-        "metadata": pattern.metadata.as_ref().map(|fields| format!("{:#}", json!(fields))),
+        "labels": versions(Field::Label),
+        "texts": versions(Field::Text),
+        "embeddings": versions(Field::Embedding),
+        "metadata_objects": versions(Field::Metadata),
+        "strengths": versions(Field::Strength),
+        "metadata": pattern.metadata.clone().map(|fields| value_text(&FieldValue::Metadata(fields))),
         "dimensions": pattern.embedding.as_ref().map(Vec::len),
         "strength": pattern.strength.map(|strength| strength.mean),
         "observed": pattern.last_observed().map(seconds),
@@ -206,12 +212,21 @@ fn pattern_row(pattern: &Pattern, writers: &Writers) -> Value {
     })
 }
 
+/// Values are sent as text, because JavaScript would round large integers.
+fn value_text(value: &FieldValue) -> String {
+    match value.field() {
+        Field::Metadata => format!("{:#}", value_json(value)),
+        _ => value.to_string(),
+    }
+}
+
 /// Returns the mean confidence and that of each node.
 fn confidence(pattern: &Pattern, writers: &Writers) -> Option<Value> {
-    let nodes = pattern.contributions().into_iter().filter_map(|each| {
-        Some(
-            json!({ "node": writers.describe(each.replica.as_deref()), "value": each.confidence? }),
-        )
+    let nodes = pattern.values().into_iter().filter_map(|each| {
+        let FieldValue::Confidence(value) = each.value else {
+            return None;
+        };
+        Some(json!({ "node": writers.describe(each.replica.as_deref()), "value": value }))
     });
     Some(json!({ "mean": pattern.confidence?.mean, "nodes": limited(nodes, MAX_NODES) }))
 }
@@ -219,6 +234,9 @@ fn confidence(pattern: &Pattern, writers: &Writers) -> Option<Value> {
 fn history(space: &Space, id: &str, offset: usize, writers: &Writers) -> Result<Value> {
     let changes = all_changes(space, id)?;
     Ok(page(changes.iter().rev(), offset, PAGE_ROWS, |change| {
+        let values = change.values().into_iter();
+        let values =
+            values.map(|WrittenValue { value, .. }| (value.field().name(), value.to_string()));
         json!({
             "time": change.at.map(seconds),
             "node": writers.describe(change.replica.as_deref()),
@@ -227,6 +245,7 @@ fn history(space: &Space, id: &str, offset: usize, writers: &Writers) -> Result<
             "confidence": change.confidence,
             "label": change.label,
             "text": change.text.as_ref().map(|text| excerpt(text.as_str(), "", EXCERPT_CHARS)),
+            "values": values.collect::<Value>(),
             "has_embedding": change.has_embedding,
             "is_removal": change.is_removal,
             "is_partial": change.is_partial,

@@ -66,36 +66,54 @@ function addConfidences(parent, { mean, nodes }) {
   addGauge(grid, [], mean, mean);
 }
 
+function addEmbedding(parent, numbers) {
+  const details = add(parent, 'details', '', { className: 'embedding' });
+  add(details, 'summary', count(JSON.parse(numbers).length, 'dimension'));
+  add(details, 'p', numbers, { className: 'full id' });
+}
+
 function addChange(row, change) {
   join(add(row, 'p', '', { className: 'quiet small' }), [change.node, change.time !== null && time(change.time), change.is_partial && 'partial']);
-  const line = add(row, 'p');
+  const line = add(row, 'p', '', { className: 'full' });
   const part = text => { line.append(line.firstChild ? '; ' : '', text); return line; };
   if (change.is_removal) part('removes the pattern');
   else if (change.retracted.shown.length) addNames(part('retracts '), change.retracted);
   if (change.cited.shown.length) addNames(part('cites '), change.cited);
-  if (change.confidence !== null) part(`confidence ${fixed(change.confidence)}`);
-  if (change.label !== null) add(part('label '), 'q', change.label, { dir: 'auto' });
-  if (change.text !== null) add(part('text '), 'q', change.text, { dir: 'auto' });
+  const { confidence, strength, label, text, metadata, embedding } = change.values;
+  if (confidence) part(`confidence ${fixed(Number(confidence))}`);
+  if (strength) part(`strength ${fixed(Number(strength))}`);
+  if (label) add(part('label '), 'q', label, { dir: 'auto' });
+  if (text) add(part('text '), 'q', text, { dir: 'auto' });
+  if (metadata) add(part('metadata '), 'bdi', metadata, { className: 'id' });
   if (change.has_embedding) part('embedding');
+  if (embedding) addEmbedding(row, embedding);
   if (!line.firstChild) part(change.is_partial ? 'no details remain' : 'replaces older changes');
 }
 
 function addPattern(item, pattern, space) {
-  const { id, label, texts, metadata, dimensions, strength, observed, episodes, confidence } = pattern;
+  const { id, labels, texts, metadata_objects, embeddings, strength, strengths, observed, episodes, confidence } = pattern;
   add(item, 'h2', id, { className: 'id', dir: 'auto' });
   const list = add(item, 'dl');
   const row = name => { add(list, 'dt', name); return add(list, 'dd'); };
-  if (label !== null && label !== id) add(row('Label'), 'bdi', label);
-  texts.shown.forEach(({ text, nodes }, index) => {
-    const cell = row(index ? 'Other text' : 'Text');
-    add(cell, 'p', text, { className: 'full', dir: 'auto' });
-    addNames(add(cell, 'p', 'by ', { className: 'quiet small' }), nodes);
-  });
-  if (texts.omitted) row('Other texts').append(`${number(texts.omitted)} not shown`);
+  // Adds a row for each value of a field, with the nodes that wrote it.
+  function addVersions(name, { shown, omitted }, addValue) {
+    const other = `Other ${name.toLowerCase()}`;
+    shown.forEach(({ text, nodes }, index) => {
+      const cell = row(index ? other : name);
+      addValue(cell, text);
+      addNames(add(cell, 'p', 'by ', { className: 'quiet small' }), nodes);
+    });
+    if (omitted) row(other).append(`${number(omitted)} not shown`);
+  }
+  const addText = (cell, text) => add(cell, 'p', text, { className: 'full', dir: 'auto' });
+
+  if (labels.shown.some(({ text }) => text !== id)) addVersions('Label', labels, addText);
+  addVersions('Text', texts, addText);
   if (confidence) addConfidences(row('Confidence'), confidence);
-  if (strength !== null && strength !== confidence?.mean) row('Strength').append(fixed(strength));
-  if (dimensions !== null) row('Embedding').append(count(dimensions, 'dimension'));
-  if (metadata !== null) add(row('Metadata'), 'p', metadata, { className: 'full id' });
+  addVersions('Strength', strengths, (cell, text) => addText(cell, fixed(Number(text))));
+  if (strengths.shown.some(({ text }) => Number(text) !== strength)) row('Mean strength').append(fixed(strength));
+  addVersions('Embedding', embeddings, addEmbedding);
+  addVersions('Metadata', metadata_objects, (cell, text) => add(cell, 'p', text, { className: 'full id' }));
   if (observed !== null) row('Observed').append(time(observed));
 
   if (episodes) addFoldedList(item, count(episodes, 'episode'), 'episodes', pagesOf('episodes.json', space, id), (row, episode) => add(row, 'bdi', episode));

@@ -272,7 +272,7 @@ fn add_feeds(feeds: &[FeedReading], mut add: impl FnMut(&str, &str, Vec<String>)
     );
     add(
         "conflicts",
-        "Current conflicts and overlaps between patterns, by kind",
+        "Current conflicts and overlaps between patterns, by kind. Only descriptions need action",
         conflicts,
     );
     add(

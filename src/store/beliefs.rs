@@ -7,7 +7,7 @@ use super::snapshot::Episodes;
 use super::space::Space;
 use crate::beliefs::{BeliefCache, BeliefSummaries, BeliefSummary, Beliefs};
 use crate::deletion::Shows;
-use crate::model::{Pattern, Snapshot};
+use crate::model::{Pattern, PatternId, Snapshot};
 use crate::process::Call;
 use crate::tombstone::{Related, Threshold, TombstoneIndex};
 use crate::writer::{ErrorKind, Result};
@@ -17,7 +17,7 @@ use crate::writer::{ErrorKind, Result};
 #[non_exhaustive]
 pub struct Overlaps {
     /// Beliefs that cite exactly the same episodes as another belief but differ in meaning. Both
-    /// are kept.
+    /// are kept. [`Inspector::other_meanings`] lists them.
     pub other_meaning: usize,
     /// Patterns that share an episode with another member of the same belief, apart from
     /// continuations.
@@ -172,15 +172,33 @@ impl Inspector<'_> {
             }
         }
 
-        let by_episodes = |a: &&BeliefSummary, b: &&BeliefSummary| {
-            let by_count = a.episode_count.cmp(&b.episode_count);
-            by_count.then_with(|| a.stream_episodes().cmp(b.stream_episodes()))
-        };
-        let mut citing: Vec<_> = beliefs.iter().map(Arc::as_ref).collect();
-        citing.retain(|belief| belief.episode_count > 0);
-        citing.sort_unstable_by(by_episodes);
-        let equal = citing.chunk_by(|a, b| by_episodes(a, b).is_eq());
-        overlaps.other_meaning = equal.map(<[_]>::len).filter(|count| *count > 1).sum();
+        overlaps.other_meaning = other_meanings(&beliefs).iter().map(Vec::len).sum();
         Ok(overlaps)
     }
+
+    /// Returns the ids of the beliefs that [`Overlaps::other_meaning`] counts, in groups that cite
+    /// the same episodes. The group with the most episodes is first.
+    pub fn other_meanings(&self) -> Result<Vec<Vec<PatternId>>> {
+        Ok(other_meanings(&*self.space.summaries()?))
+    }
+}
+
+fn other_meanings(beliefs: &BeliefSummaries) -> Vec<Vec<PatternId>> {
+    let by_episodes = |a: &&BeliefSummary, b: &&BeliefSummary| {
+        let by_count = a.episode_count.cmp(&b.episode_count);
+        by_count.then_with(|| a.stream_episodes().cmp(b.stream_episodes()))
+    };
+    let mut citing: Vec<_> = beliefs.iter().map(Arc::as_ref).collect();
+    citing.retain(|belief| belief.episode_count > 0);
+    citing.sort_by(by_episodes);
+    let equal = citing.chunk_by(|a, b| by_episodes(a, b).is_eq());
+    let groups = equal.rev().filter(|group| group.len() > 1);
+    groups
+        .map(|group| {
+            group
+                .iter()
+                .map(|belief| belief.pattern.id.clone())
+                .collect()
+        })
+        .collect()
 }

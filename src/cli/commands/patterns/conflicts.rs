@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use consilience::{Conflict, Store};
+use consilience::{Conflict, Space, Store};
 use consilience_memory::Kind;
 use consilience_memory::inspect::Writers;
 use consilience_memory::support::store::shared_spaces;
@@ -13,9 +13,12 @@ use crate::failure::Result;
 use crate::options::Cli;
 use crate::stores::selected::open_to_read;
 use crate::stores::source::{named_space, read, report_other_spaces, space};
-use crate::ui::output::Stdout;
+use crate::ui::output::{Stdout, printable};
 use crate::ui::terminal::say;
 use crate::ui::values;
+
+/// The most groups of overlapping beliefs that are named, and the most beliefs of each.
+const NAMED_MAX: usize = 10;
 
 pub fn conflicts(cli: &Cli) -> Result<()> {
     let store = read(cli.store()?)?;
@@ -78,6 +81,60 @@ pub fn conflicts(cli: &Cli) -> Result<()> {
             writeln!(Stdout)?;
             cli.block("patterns=pattern label texts nodes", &row)?;
         }
+    }
+    if let Err(failure) = report_overlaps(&space) {
+        say!("warning: cannot count the overlaps between patterns: {failure}");
+    }
+    Ok(())
+}
+
+/// Explains the other kinds of the metric `consilience_conflicts`. They get no rows, because
+/// scripts take each row for something to resolve.
+fn report_overlaps(space: &Space) -> Result<()> {
+    // Facts have no such metric, and all facts of a session cite the same episode.
+    let inspector = space.inspect();
+    if inspector
+        .ids()?
+        .iter()
+        .all(|id| Kind::of_id(id.as_str()).is_some())
+    {
+        return Ok(());
+    }
+
+    let overlaps = inspector.overlaps()?;
+    let mut kinds = vec![
+        (
+            overlaps.same_pattern,
+            "same_pattern",
+            "patterns with opinions of several nodes",
+        ),
+        (
+            overlaps.same_meaning,
+            "same_meaning",
+            "patterns that share episodes within a belief",
+        ),
+        (
+            overlaps.other_meaning,
+            "other_meaning",
+            "different beliefs with the same episodes",
+        ),
+    ];
+    kinds.retain(|(count, ..)| *count > 0);
+    if !kinds.is_empty() {
+        say!("the metric of conflicts also counts overlaps, which need no action:");
+    }
+    for (count, kind, meaning) in kinds {
+        say!("  {kind} {count}: {meaning}");
+    }
+
+    let groups = inspector.other_meanings()?;
+    for group in groups.iter().take(NAMED_MAX) {
+        let ids = group.iter().take(NAMED_MAX).join(", ");
+        let more = if group.len() > NAMED_MAX { ", …" } else { "" };
+        say!("    {}{more}", printable(&ids));
+    }
+    if groups.len() > NAMED_MAX {
+        say!("    further groups: {}", groups.len() - NAMED_MAX);
     }
     Ok(())
 }

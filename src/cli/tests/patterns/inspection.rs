@@ -125,3 +125,20 @@ fn episode_ids_can_be_integers() {
         json!(["-1", "7", "x"])
     );
 }
+
+#[test]
+fn conflicts_names_the_overlaps_that_the_metric_counts() {
+    let (_folder, [a, b]) = stores();
+    for (store, id, embedding) in [(&a, "runner", "1,0"), (&b, "early-riser", "0,1")] {
+        ok(store, &["observe", id, "1", "2", "--embedding", embedding]);
+    }
+    assert_eq!(fails(&a, 0, &["conflicts"]), "consilience: no conflicts\n");
+
+    send(&b, &a);
+    let said = fails(&a, 0, &["conflicts"]);
+    assert!(
+        said.contains("other_meaning 2") && said.contains("early-riser, runner"),
+        "{said}"
+    );
+    assert_eq!(ok(&a, &["conflicts", "--json"]), "");
+}

@@ -9,11 +9,11 @@ mod conflicts;
 use std::ffi::OsString;
 use std::fs;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::io::{BufRead, BufReader};
+use std::io::{self, BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::sleep;
+use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use consilience::{Arrivals, Digest, Observation, Space, Store};
@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use self::conflicts::{CONFLICTS, DIMENSIONS, SAME_PATTERN};
 use crate::failure::{Code, Failure, Result, ensure, require};
 use crate::options::Cli;
-use crate::ui::terminal::say;
+use crate::ui::terminal::{Log, say};
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 /// How long to wait for convergence, which normally takes about a second.
@@ -260,11 +260,21 @@ impl Node {
             .env("CONSILIENCE_LOG", "error")
             .env_remove("CONSILIENCE_SPACE");
 
-        let mut process = command.stdout(Stdio::piped()).spawn()?;
+        let mut process = command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        // In a terminal, a node would also report its peers. Only its errors pass through a pipe.
+        let mut errors = process.stderr.take().expect("stderr is piped");
+        let relay = thread::spawn(move || io::copy(&mut errors, &mut Log));
+
         let mut line = String::new();
         BufReader::new(process.stdout.take().expect("stdout is piped")).read_line(&mut line)?;
-        let ready: Value = serde_json::from_str(&line)
-            .map_err(|_| Failure::new(Code::Io, format!("node {name} did not start")))?;
+        let Ok(ready) = serde_json::from_str::<Value>(&line) else {
+            drop(process.kill());
+            drop(relay.join());
+            return Err(Failure::new(Code::Io, format!("node {name} did not start")));
+        };
 
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let store = Store::options().attached().open(&path)?;

@@ -515,6 +515,23 @@ fn the_demo_ends_with_converged_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
+#[cfg(target_os = "linux")]
+fn the_nodes_of_the_demo_do_not_report_their_peers_in_a_terminal() {
+    let line = format!("'{}' demo", env!("CARGO_BIN_EXE_consilience"));
+    let mut script = crate::command_of("script".as_ref(), Path::new("unused"));
+    let output = script.args(["-qec", &line, "/dev/null"]).output().unwrap();
+    let story = String::from_utf8(output.stdout).unwrap();
+    assert!(story.contains("converged"), "{story}");
+    for node in ["a", "b", "c"] {
+        assert!(
+            !story.contains(&format!("consilience: {node} (")),
+            "{story}"
+        );
+    }
+}
+
+#[test]
 fn patterns_are_found_by_words_and_by_time() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");

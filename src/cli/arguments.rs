@@ -438,10 +438,11 @@ metadata. If text is present, pattern is the only other required field:
 {\"pattern\":\"tea\",\"episodes\":[\"ep-1\"],\"confidence\":0.8,\"last_consolidated\":\"2026-11-01T00:00:00Z\"}
 {\"pattern\":\"milk\",\"text\":\"Oat milk, and no sugar.\"}
 
-CSV is not read. To convert a file with the columns pattern and text:
+A file can also be CSV or TSV, with these fields as its columns. Rows with the same pattern add \
+up. Separate episodes with commas or semicolons, and the numbers of an embedding with spaces:
 
-python3 -c 'import csv, json
-for row in csv.DictReader(open(0, encoding=\"utf-8-sig\")): print(json.dumps(row))' < in.csv
+pattern,episodes,confidence,last_consolidated
+tea,ep-1; ep-2,0.8,2026-11-01
 
 Files may be gzip-compressed. While a file is being read, its content is staged in a temporary \
 file in the store directory.";
@@ -558,6 +559,7 @@ dump        consilience dump --output backup.jsonl
             consilience dump --all | gzip > all.gz
 load        consilience load backup.jsonl
             consilience load --as-observations examples/observations.jsonl
+            consilience load --as-observations examples/observations.csv
 root        consilience root
             consilience root backup.jsonl
 diff        consilience diff memories backup.jsonl

@@ -128,7 +128,7 @@ impl Dump {
             return Err(values.error(if plain::is_observation(header) {
                 "expected a dump header, found an observation (see --as-observations)"
             } else {
-                "expected a dump header (other JSON needs --as-observations, and CSV is not read)"
+                "expected a dump header (CSV and other JSON need --as-observations)"
             }));
         };
         if !FORMATS.contains(&dump) {

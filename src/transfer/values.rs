@@ -240,7 +240,7 @@ impl<'a> Values<'a> {
         let hint = if ["NaN", "nan", "Infinity"].into_iter().any(is_at_token) {
             ": JSON has no NaN or infinity, so omit the field or use null"
         } else if !text.starts_with('{') {
-            ": expected a JSON object (`consilience help load` shows how to convert CSV)"
+            ": expected a JSON object"
         } else {
             ""
         };

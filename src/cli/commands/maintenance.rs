@@ -127,7 +127,7 @@ pub struct Load {
     /// Files to load, or - for stdin. A file is applied only if it is entirely readable
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Read the files as observations instead of dumps (see `help load`)
+    /// Read the files as observations in JSON, CSV or TSV instead of dumps (see `help load`)
     #[arg(long)]
     as_observations: bool,
     /// Restore patterns, episodes and pins that were removed after the dump was written, on all
@@ -142,6 +142,17 @@ pub struct Load {
     /// from another memory
     #[arg(long)]
     yes: bool,
+}
+
+impl Load {
+    /// Opens one of the files as JSON.
+    fn open(&self, path: &Path) -> Result<Box<dyn BufRead>> {
+        if self.as_observations {
+            input::open_observations(path)
+        } else {
+            input::open(path)
+        }
+    }
 }
 
 pub fn load(options: &Load, cli: &Cli) -> Result<()> {
@@ -170,7 +181,7 @@ pub fn load(options: &Load, cli: &Cli) -> Result<()> {
             let name = display_name(path);
             let input: Box<dyn BufRead> = match &checked {
                 Some(contents) => Box::new(contents[index].as_slice()),
-                None => input::open(path)?,
+                None => options.open(path)?,
             };
             let loaded = load_file(&store, input, &name, options, cli).context(&name)?;
             if let Some(contents) = checked.as_ref().filter(|_| skips_authors) {
@@ -264,7 +275,7 @@ fn review_upload(
     options: &Load,
     cli: &Cli,
 ) -> Result<Vec<Vec<u8>>> {
-    let contents = upload::read_checked(memory.space(), &options.files)?;
+    let contents = upload::read_checked(memory.space(), &options.files, |path| options.open(path))?;
 
     let files = options
         .files

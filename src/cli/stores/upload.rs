@@ -3,7 +3,7 @@
 //! Messages name the kind of a secret and where it is, and never repeat it.
 
 use std::fmt::Display;
-use std::io::Read;
+use std::io::{BufRead, Read};
 use std::path::{Path, PathBuf};
 
 use consilience::Space;
@@ -13,12 +13,11 @@ use consilience_memory::{Content, refused_secret};
 use serde_json::{Deserializer, Value};
 
 use crate::failure::{Code, Context, Failure, Result, require};
-use crate::ui::input;
+use crate::ui::input::BYTE_ORDER_MARK;
 
 /// The most bytes that one `load` accepts for a shared memory. They are held in memory, so that
 /// what is loaded is what was checked, even from a pipe.
 const LOAD_MAX: u64 = 256_000_000;
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Fails if `space` refuses `contents` because of a secret. `what` names them in the message.
 pub fn refuse_secrets<'a>(
@@ -35,13 +34,17 @@ pub fn refuse_secrets<'a>(
     }
 }
 
-/// Returns the decoded content of dumps or files of observations. Fails if one is not JSON, if
-/// `space` refuses one, or if they are too large.
-pub fn read_checked(space: &Space, paths: &[PathBuf]) -> Result<Vec<Vec<u8>>> {
+/// Returns the content of dumps or files of observations, as `open` decodes it. Fails if one is not
+/// JSON, if `space` refuses one, or if they are too large.
+pub fn read_checked(
+    space: &Space,
+    paths: &[PathBuf],
+    open: impl Fn(&Path) -> Result<Box<dyn BufRead>>,
+) -> Result<Vec<Vec<u8>>> {
     let mut files = Vec::new();
     let mut remaining = LOAD_MAX;
     for path in paths {
-        let content = read(path, remaining)?;
+        let content = read(open(path)?, path, remaining)?;
         check_records(space, &content).context(display_name(path))?;
         remaining -= content.len() as u64;
         files.push(content);
@@ -49,10 +52,10 @@ pub fn read_checked(space: &Space, paths: &[PathBuf]) -> Result<Vec<Vec<u8>>> {
     Ok(files)
 }
 
-fn read(path: &Path, limit: u64) -> Result<Vec<u8>> {
+fn read(input: impl Read, path: &Path, limit: u64) -> Result<Vec<u8>> {
     let mut content = Vec::new();
-    let mut input = input::open(path)?.take(limit + 1);
     input
+        .take(limit + 1)
         .read_to_end(&mut content)
         .context(display_name(path))?;
 

@@ -9,6 +9,7 @@ mod ids;
 mod indexing;
 mod inspection;
 mod overwrite;
+mod tables;
 #[cfg(target_os = "linux")]
 mod terminal;
 mod texts;

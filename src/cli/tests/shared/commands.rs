@@ -522,6 +522,7 @@ fn a_file_with_a_secret_keeps_all_files_out_of_a_shared_memory() {
     let secret = json!({ "pattern": "note", "text": token() });
     for content in [
         format!("{harmless}\n{secret}"),
+        format!("pattern;text\nnote;{}", token()),
         format!("\u{feff}{:#}", json!([harmless, secret])),
         secret.to_string().replace("ghp", "\\u0067hp"),
         json!({ "Pattern": "a", "Label": "Password", "Text": "Ab3xAb3x99" }).to_string(),

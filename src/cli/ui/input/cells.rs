@@ -1,0 +1,185 @@
+//! Reads the cells of a table of observations, as spreadsheets of any locale write them.
+//!
+//! A cell that has two plausible meanings is an error. Labels and texts are taken verbatim.
+
+use consilience::{EpisodeId, Label, Metadata, PatternId, Text};
+use consilience_memory::support::text::preview;
+use itertools::Itertools;
+use jiff::Timestamp;
+use jiff::civil::{Date, DateTime};
+use serde_json::{Value, json};
+
+/// The digits of a Unix time in seconds and in milliseconds, from 2001 to 2286. Another number may
+/// count days, or be a date such as 20261102.
+const UNIX_TIME_DIGITS: [usize; 2] = [10, 13];
+
+/// A field of an observation.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Column {
+    Space,
+    Pattern,
+    Label,
+    Text,
+    Embedding,
+    Episodes,
+    Confidence,
+    Strength,
+    LastConsolidated,
+    Metadata,
+}
+
+impl Column {
+    const ALL: [Self; 10] = [
+        Self::Space,
+        Self::Pattern,
+        Self::Label,
+        Self::Text,
+        Self::Embedding,
+        Self::Episodes,
+        Self::Confidence,
+        Self::Strength,
+        Self::LastConsolidated,
+        Self::Metadata,
+    ];
+
+    /// Finds a column by its title, whatever the letter case and the separator of its words.
+    pub fn named(title: &str) -> Option<Self> {
+        let letters = |name: &str| name.trim().replace([' ', '_', '-'], "").to_lowercase();
+        let title = letters(title);
+        Self::ALL
+            .into_iter()
+            .find(|column| letters(column.name()) == title)
+    }
+
+    /// Returns the name of the field in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Space => "space",
+            Self::Pattern => "pattern",
+            Self::Label => "label",
+            Self::Text => "text",
+            Self::Embedding => "embedding",
+            Self::Episodes => "episodes",
+            Self::Confidence => "confidence",
+            Self::Strength => "strength",
+            Self::LastConsolidated => "last_consolidated",
+            Self::Metadata => "metadata",
+        }
+    }
+}
+
+/// Converts a cell that is not blank to the JSON value of its field.
+pub fn parse(column: Column, cell: &str) -> Result<Value, String> {
+    let trimmed = cell.trim();
+    let checked = match column {
+        Column::Space => Ok(json!(trimmed)),
+        Column::Pattern => PatternId::new(trimmed).map(|id| json!(id)),
+        Column::Label => Label::new(cell).map(|label| json!(label)),
+        Column::Text => Text::new(cell).map(|text| json!(text)),
+        Column::Metadata => Metadata::from_json(trimmed).map(|fields| json!(fields)),
+        Column::Embedding => return embedding(trimmed),
+        Column::Episodes => return episodes(trimmed),
+        Column::Confidence | Column::Strength => return ratio(trimmed),
+        Column::LastConsolidated => return time(trimmed),
+    };
+    checked.map_err(|error| error.to_string())
+}
+
+fn rejection(cell: &str, why: &str) -> String {
+    format!("\"{}\" {why}", preview(cell))
+}
+
+/// Reads a finite number with a decimal point or a decimal comma.
+fn decimal(text: &str) -> Option<f64> {
+    let number: f64 = text.replace(',', ".").replace('−', "-").parse().ok()?;
+    number.is_finite().then_some(number)
+}
+
+/// A separator of thousands cannot be misread here, because neither meaning is below 1.
+fn ratio(cell: &str) -> Result<Value, String> {
+    let number = match cell.strip_suffix('%') {
+        Some(percent) => decimal(percent.trim_end()).map(|percent| percent / 100.0),
+        None => decimal(cell),
+    };
+    match number {
+        Some(number @ 0.0..=1.0) => Ok(number.into()),
+        _ => Err(rejection(
+            cell,
+            "is not a number from 0 to 1, such as 0.8, 0,8 or 80%",
+        )),
+    }
+}
+
+fn embedding(cell: &str) -> Result<Value, String> {
+    let in_brackets = cell
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'));
+    let words = in_brackets
+        .unwrap_or(cell)
+        .split(|c: char| c == ';' || c.is_whitespace());
+    let mut words = words.filter(|word| !word.is_empty()).collect_vec();
+
+    // A comma between two digits either separates two numbers, or is the decimal mark of one.
+    let has_inner_comma = words
+        .iter()
+        .any(|word| word.trim_matches(',').contains(','));
+    let has_outer_comma = words.iter().any(|word| word.trim_matches(',') != *word);
+    if !has_inner_comma || words.len() == 1 && (in_brackets.is_some() || cell.contains('.')) {
+        words = words
+            .iter()
+            .flat_map(|word| word.trim_matches(',').split(','))
+            .collect();
+    } else if words.len() == 1 || has_outer_comma || cell.contains('.') {
+        let why = "is ambiguous, because a comma may be a decimal mark: separate the numbers \
+                   with spaces";
+        return Err(rejection(cell, why));
+    }
+    let numbers = words.into_iter();
+    numbers
+        .map(|word| decimal(word).ok_or_else(|| rejection(word, "is not a number")))
+        .collect()
+}
+
+fn episodes(cell: &str) -> Result<Value, String> {
+    if cell.contains(',') && decimal(cell).is_some() {
+        let why = "is ambiguous, because it may be one number or two ids: remove the comma, or \
+                   put a space after it";
+        return Err(rejection(cell, why));
+    }
+    let ids = if cell.starts_with('[') {
+        json_ids(cell).ok_or_else(|| rejection(cell, "is not a JSON array of ids"))?
+    } else {
+        let ids = cell.split([',', ';', '\n']).map(str::trim);
+        ids.filter(|id| !id.is_empty()).map(Into::into).collect()
+    };
+    for id in &ids {
+        EpisodeId::new(id).map_err(|error| error.to_string())?;
+    }
+    Ok(ids.into())
+}
+
+fn json_ids(cell: &str) -> Option<Vec<String>> {
+    let values: Vec<Value> = serde_json::from_str(cell).ok()?;
+    let ids = values.into_iter().map(|value| match value {
+        Value::String(id) => Some(id),
+        Value::Number(id) if !id.is_f64() => Some(id.to_string()),
+        _ => None,
+    });
+    ids.collect()
+}
+
+fn time(cell: &str) -> Result<Value, String> {
+    if cell.parse::<Timestamp>().is_ok() {
+        return Ok(cell.into());
+    }
+    let digits = cell.bytes().take_while(u8::is_ascii_digit).count();
+    let why = match (decimal(cell), cell.parse::<Date>()) {
+        (Some(number), _) if UNIX_TIME_DIGITS.contains(&digits) => return Ok(number.into()),
+        (None, Ok(date)) if date.to_string() == cell => return Ok(format!("{date}T00:00Z").into()),
+        (None, _) if cell.parse::<DateTime>().is_ok() => {
+            "is ambiguous, because it has no time zone: add Z for UTC"
+        }
+        _ => "is ambiguous or not a date: write it like 2026-11-30 or 2026-11-30T08:00:00Z",
+    };
+    Err(rejection(cell, why))
+}

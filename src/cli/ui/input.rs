@@ -117,7 +117,10 @@ fn decode(input: Box<dyn Read>) -> io::Result<Box<dyn BufRead>> {
         .iter()
         .find(|(magic, _)| start.starts_with(magic))
     {
-        let what = format!("the input is {what}: decompress it first");
+        let mut what = format!("the input is {what}: decompress it first");
+        if start.starts_with(b"PK") {
+            what += ", or save a spreadsheet as CSV";
+        }
         return Err(io::Error::new(io::ErrorKind::InvalidData, what));
     }
     // Without a byte order mark, the zero byte of the first character reveals the byte order.

@@ -26,11 +26,11 @@ use crate::options::Cli;
 
 /// When stdout is not a terminal, cells after the first column are truncated to this many
 /// characters.
-const CELL_MAX: usize = 60;
+pub const CELL_MAX: usize = 60;
 /// The most characters of a text that a list shows in a terminal.
 pub const TERMINAL_CHARS: usize = 200;
 /// The fields that their commands have already shortened.
-const UNCUT_FIELDS: [&str; 4] = ["passage", "problem", "first", "second"];
+const UNCUT_FIELDS: [&str; 5] = ["change", "passage", "problem", "first", "second"];
 
 /// The shortest run of hexadecimal digits that counts as a hash. Dates such as 20241220 are
 /// shorter.

@@ -38,7 +38,9 @@ pub fn plain(value: &FieldValue) -> String {
         FieldValue::Confidence(number) | FieldValue::Strength(number) => format!("{number:.3}"),
         FieldValue::Embedding(vector) if vector.len() > SHOWN_DIMENSIONS => {
             let start = vector[..SHOWN_DIMENSIONS].iter().format(", ");
-            format!("[{start:?}, … of {}]", vector.len())
+            // Embeddings that start alike must not look equal.
+            let hash = blake3::hash(value.to_string().as_bytes()).to_string();
+            format!("[{start:?}, … of {}, #{hash:.6}]", vector.len())
         }
         _ => value.to_string(),
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use consilience::{EpisodeId, Field, Space, Store, WrittenValue};
-use consilience_memory::inspect::Writers;
+use consilience_memory::inspect::{Writers, distinct_values};
 use itertools::Itertools;
 use serde_json::{Value, json};
 
@@ -51,6 +51,14 @@ pub fn add(
         }
     } else if let (Some(first), Some(second)) = (first, second) {
         let lines = [first.lines(&second, writers), second.lines(&first, writers)];
+        // The dump has a field only for the label that is shown.
+        let labels = |side: &Side| {
+            let labels = distinct_values(&side.values, Field::Label).into_iter();
+            labels.map(ToString::to_string).collect::<BTreeSet<_>>()
+        };
+        if row.get("first").is_none() && labels(&first) != labels(&second) {
+            row["difference"] = "label".into();
+        }
         // If only the weights differ, the summaries with the means stay.
         if lines.iter().any(|lines| !lines.is_empty()) {
             for (name, lines) in ["first", "second"].into_iter().zip(lines) {
@@ -82,7 +90,13 @@ impl Side {
         }
 
         for each in self.values.iter().filter(|each| !other.has(each)) {
-            let value = values::named(&each.value);
+            let mut value = values::named(&each.value);
+            let looks_equal = |theirs: &WrittenValue| {
+                theirs.value != each.value && values::named(&theirs.value) == value
+            };
+            if other.values.iter().any(looks_equal) {
+                value = format!("{} {}", each.value.field().name(), each.value);
+            }
             let replica = each.replica.as_deref();
             lines.push(match writers.name(replica).or(replica) {
                 Some(node) => format!("{value} by {node}"),

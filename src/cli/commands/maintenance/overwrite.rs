@@ -27,6 +27,8 @@ pub struct Differences {
     changed: usize,
     /// The number of patterns with a value that is not in the dump.
     extended: usize,
+    /// The number of concurrent values that the dump hides, and that have been replaced since.
+    resolved: usize,
     /// The space and id of each pattern whose confidences differ, which overwriting leaves alone.
     reassessed: Vec<(String, PatternId)>,
     space: Option<Space>,
@@ -126,7 +128,11 @@ impl Differences {
             let has_new = current
                 .iter()
                 .any(|value| !old.contains(value) && !restored.contains(value));
-            if current.is_empty() || !has_new && shown(field, stored) == restored {
+            if current.is_empty() {
+                continue;
+            }
+            if !has_new && shown(field, stored) == restored {
+                self.resolved += old.iter().filter(|value| !current.contains(value)).count();
                 continue;
             }
             if old.is_empty() {
@@ -205,6 +211,12 @@ impl Differences {
             say!(
                 "{file}: patterns whose {fields} still differs from the dump: {changed}. \
                  `load --restore --overwrite` shows and replaces these values"
+            );
+        }
+        if self.resolved > 0 {
+            say!(
+                "{file}: concurrent values that are not restored, which `diff` lists: {}",
+                self.resolved
             );
         }
         if extended > 0 {

@@ -9,7 +9,7 @@ use consilience::{
 use consilience_memory::Kind;
 use consilience_memory::inspect::Writers;
 use consilience_memory::support::store::{all_changes, default_if};
-use consilience_memory::support::text::preview;
+use consilience_memory::support::text::{preview, shorten};
 use consilience_memory::support::time;
 use itertools::Itertools;
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ use super::ids::{Exact, WholeBelief};
 use crate::failure::Result;
 use crate::options::{Cli, Since};
 use crate::stores::source::{Source, read, space};
-use crate::ui::output::{Stdout, printable, rounded};
+use crate::ui::output::{CELL_MAX, Stdout, printable, rounded};
 use crate::ui::terminal::say;
 use crate::ui::values;
 
@@ -229,14 +229,27 @@ fn describe(change: &PastChange, is_fact: bool) -> String {
         written.insert(Field::Embedding, "embedding".into());
     }
 
+    // These follow the shortened cell, whose text scripts rely on.
+    let appended = [Field::Metadata, Field::Strength].map(|field| written.remove(&field));
+    let mut appended = appended.into_iter().flatten().collect_vec();
     let parts = match written.get(&Field::Text) {
-        Some(text) if is_fact => text.clone(),
+        Some(text) if is_fact => {
+            appended.clear();
+            text.clone()
+        }
         _ => effects.iter().flatten().chain(written.values()).join("; "),
     };
-    match (change.is_partial, parts.is_empty()) {
-        (true, true) => "partial: no details remain".into(),
-        (true, false) => format!("partial: {parts}"),
-        (false, true) => REMOVES_OLDER.into(),
-        (false, false) => parts,
+    let prefix = if change.is_partial { "partial: " } else { "" };
+    match (parts.is_empty(), appended.is_empty()) {
+        (true, true) if change.is_partial => "partial: no details remain".into(),
+        (true, true) => REMOVES_OLDER.into(),
+        (true, false) => format!("{prefix}{}", appended.join("; ")),
+        (false, _) => {
+            appended.insert(
+                0,
+                shorten(&printable(&format!("{prefix}{parts}")), CELL_MAX),
+            );
+            appended.join("; ")
+        }
     }
 }

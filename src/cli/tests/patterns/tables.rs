@@ -55,6 +55,7 @@ fn the_sample_and_its_variants_give_the_patterns_of_its_json_twin() {
     let tabs = format!("\u{feff}{}", CSV.replace(',', "\t"));
     let utf_16: Vec<u8> = tabs.encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(load(utf_16), expected);
+    assert_eq!(load(tabs.repeat(2)), expected);
 }
 
 #[test]
@@ -63,7 +64,7 @@ fn rows_with_the_same_pattern_add_up_and_texts_stay_text() {
         r#"pattern,episodes,confidence,text,metadata,embedding,last_consolidated
 tea,1,,,,"[1,0]"
 007,,,"=1,5 ""a""
- b ",,,1970-01-02
+ b ",,,1970/01/02
 tea,"[2,""a,b""]",0.5,,"{""cups"":2}"
 tea,3,0.9
 tea,"4, 5"
@@ -102,6 +103,10 @@ fn a_doubtful_cell_is_named_and_nothing_is_loaded() {
         ("embedding", "0,5,1", "ambiguous"),
         ("embedding", "[0,5, 1]", "ambiguous"),
         ("episodes", "1,234", "ambiguous"),
+        ("episodes", "1,234,567", "ambiguous"),
+        ("episodes", "1.23457E+15", "rounded"),
+        ("episodes", "#REF!", "formula"),
+        ("last_consolidated", "2026110208", "ambiguous"),
         ("episodes", "['a']", "JSON array"),
         ("metadata", "paid", "JSON object"),
         ("label", "\"open\r\nc;d;e", "quote"),
@@ -128,6 +133,15 @@ fn a_doubtful_cell_is_named_and_nothing_is_loaded() {
         (b"pattern,text,Text\na,b,c", "two columns are named text"),
         (b"pattern,text\na,b\n\nc\x07,d", "line 4: pattern id"),
         (b"pattern, text\na, \"b\"", "space before the opening quote"),
+        (
+            b"pattern,text\na,b\ntext,pattern\nc,d",
+            "row 3: a second header",
+        ),
+        (
+            b"pattern,text,label\na,b,c\nd,e",
+            "row 3, column text: the file seems to be cut",
+        ),
+        (b"pattern,text\na,b\nc;d\n", "row 3, column text"),
         (b"name,note\na,b", "the columns pattern and text"),
     ] {
         let said = refusal(table);

@@ -44,7 +44,11 @@ impl Column {
 
     /// Finds a column by its title, whatever the letter case and the separator of its words.
     pub fn named(title: &str) -> Option<Self> {
-        let letters = |name: &str| name.trim().replace([' ', '_', '-'], "").to_lowercase();
+        let letters = |name: &str| {
+            name.trim()
+                .replace([' ', '_', '-', '\u{feff}'], "")
+                .to_lowercase()
+        };
         let title = letters(title);
         Self::ALL
             .into_iter()
@@ -73,7 +77,7 @@ pub fn parse(column: Column, cell: &str) -> Result<Value, String> {
     let trimmed = cell.trim();
     let checked = match column {
         Column::Space => Ok(json!(trimmed)),
-        Column::Pattern => PatternId::new(trimmed).map(|id| json!(id)),
+        Column::Pattern => PatternId::new(intact_id(trimmed)?).map(|id| json!(id)),
         Column::Label => Label::new(cell).map(|label| json!(label)),
         Column::Text => Text::new(cell).map(|text| json!(text)),
         Column::Metadata => Metadata::from_json(trimmed).map(|fields| json!(fields)),
@@ -95,7 +99,21 @@ fn decimal(text: &str) -> Option<f64> {
     number.is_finite().then_some(number)
 }
 
-/// A separator of thousands cannot be misread here, because neither meaning is below 1.
+/// Fails for what a spreadsheet leaves of a long number or of a broken formula.
+fn intact_id(id: &str) -> Result<&str, String> {
+    if id.contains("E+") && decimal(id).is_some() {
+        Err(rejection(
+            id,
+            "is a rounded number: format the column as text, and enter the id again",
+        ))
+    } else if ["#N/A", "#REF!", "#VALUE!", "#NAME?", "#DIV/0!"].contains(&id) {
+        Err(rejection(id, "is the error of a formula"))
+    } else {
+        Ok(id)
+    }
+}
+
+/// A comma is a decimal mark here, because no number from 0 to 1 has a separator of thousands.
 fn ratio(cell: &str) -> Result<Value, String> {
     let number = match cell.strip_suffix('%') {
         Some(percent) => decimal(percent.trim_end()).map(|percent| percent / 100.0),
@@ -141,7 +159,11 @@ fn embedding(cell: &str) -> Result<Value, String> {
 }
 
 fn episodes(cell: &str) -> Result<Value, String> {
-    if cell.contains(',') && decimal(cell).is_some() {
+    let has_thousands = cell.split(',').skip(1).all(|digits| digits.len() == 3)
+        && cell
+            .bytes()
+            .all(|byte| byte.is_ascii_digit() || byte == b',');
+    if cell.contains(',') && (has_thousands || decimal(cell).is_some()) {
         let why = "is ambiguous, because it may be one number or two ids: remove the comma, or \
                    put a space after it";
         return Err(rejection(cell, why));
@@ -153,7 +175,7 @@ fn episodes(cell: &str) -> Result<Value, String> {
         ids.filter(|id| !id.is_empty()).map(Into::into).collect()
     };
     for id in &ids {
-        EpisodeId::new(id).map_err(|error| error.to_string())?;
+        EpisodeId::new(intact_id(id)?).map_err(|error| error.to_string())?;
     }
     Ok(ids.into())
 }
@@ -173,9 +195,18 @@ fn time(cell: &str) -> Result<Value, String> {
         return Ok(cell.into());
     }
     let digits = cell.bytes().take_while(u8::is_ascii_digit).count();
-    let why = match (decimal(cell), cell.parse::<Date>()) {
+    // No locale puts the day between the year and the month.
+    let with_dashes = cell.replace('/', "-");
+    let why = match (decimal(cell), with_dashes.parse::<Date>()) {
+        (Some(_), _)
+            if digits == 10 && cell.starts_with("20") && cell[..8].parse::<Date>().is_ok() =>
+        {
+            "is ambiguous, because it may be a Unix time, or a date with an hour"
+        }
         (Some(number), _) if UNIX_TIME_DIGITS.contains(&digits) => return Ok(number.into()),
-        (None, Ok(date)) if date.to_string() == cell => return Ok(format!("{date}T00:00Z").into()),
+        (None, Ok(date)) if date.to_string() == with_dashes => {
+            return Ok(format!("{date}T00:00Z").into());
+        }
         (None, _) if cell.parse::<DateTime>().is_ok() => {
             "is ambiguous, because it has no time zone: add Z for UTC"
         }

@@ -72,7 +72,7 @@ fn find_delimiter(start: &[u8]) -> Result<u8, String> {
 }
 
 fn convert(mut rows: Rows<'_>) -> Result<String, String> {
-    let header = rows.find(Row::is_header).ok_or("the header is too long")?;
+    let header = read_header(&mut rows)?;
     let columns = header.columns().collect_vec();
     let mut seen = BTreeSet::new();
     if let Some(twice) = columns
@@ -91,8 +91,11 @@ fn convert(mut rows: Rows<'_>) -> Result<String, String> {
     let mut observations = Vec::<Observation>::new();
     let mut latest = BTreeMap::<_, usize>::new();
     let mut ignored = BTreeSet::new();
-    // Files that were joined repeat their header.
-    for row in rows.filter(|row| !row.cells.iter().all(is_blank) && row.cells != header.cells) {
+    for row in rows.filter(|row| !row.cells.iter().all(is_blank)) {
+        // Files that were joined repeat their header.
+        if row.is_header() && row.columns().eq(header.columns()) {
+            continue;
+        }
         row.check(&header)?;
         let mut new = Observation {
             row: row.number,
@@ -128,12 +131,30 @@ fn convert(mut rows: Rows<'_>) -> Result<String, String> {
     let mut lines = String::new();
     let mut line = 1;
     for observation in observations {
-        observation.check_complete(seen.contains(&Column::Episodes))?;
+        observation.check_complete(&seen)?;
         lines += &"\n".repeat(observation.row - line);
         lines += &observation.to_json();
         line = observation.row;
     }
     Ok(lines)
+}
+
+/// Skips the title, and returns the header.
+fn read_header<'a>(rows: &mut Rows<'a>) -> Result<Row<'a>, String> {
+    let mut has_table_above = false;
+    for row in rows {
+        if row.is_header() {
+            if has_table_above {
+                say!(
+                    "warning: the rows above the header in row {} were skipped",
+                    row.number
+                );
+            }
+            return Ok(row);
+        }
+        has_table_above |= row.cells.iter().filter(|cell| !is_blank(cell)).count() > 1;
+    }
+    Err("the header is too long".into())
 }
 
 /// Drops the spaces after the delimiter, if the column's `title` shows that they are padding.
@@ -183,7 +204,8 @@ impl Observation {
     }
 
     /// Names a missing cell. An empty cell of episodes is an empty list, but the column must exist.
-    fn check_complete(&self, has_episodes: bool) -> Result<(), String> {
+    fn check_complete(&self, columns: &BTreeSet<Column>) -> Result<(), String> {
+        let has_episodes = columns.contains(&Column::Episodes);
         let has = |column| self.fields.contains_key(&column);
         let problem = if !has(Column::Pattern) {
             "pattern: the cell is empty"
@@ -191,6 +213,8 @@ impl Observation {
             return Ok(());
         } else if has_episodes {
             "confidence: a pattern without a text needs a value"
+        } else if columns.contains(&Column::Text) {
+            "text: a new pattern, or a row that contradicts an earlier one, needs a value"
         } else {
             "episodes: a pattern without a text needs this column"
         };
@@ -251,7 +275,16 @@ impl Row<'_> {
             return Err(self.error(header, header.cells.len(), why));
         }
 
+        let is_all_names = self.columns().all(|column| column.is_some());
+        if self.is_header() && is_all_names && !self.columns().eq(header.columns()) {
+            return Err(format!(
+                "row {}: a second header has other columns: load the tables separately",
+                self.number
+            ));
+        }
+
         let mut rest = self.source;
+        let mut is_at_end = false;
         for (index, cell) in self.cells.iter().enumerate() {
             let mut length = cell.len();
             if rest.starts_with(b"\"") {
@@ -266,7 +299,16 @@ impl Row<'_> {
                     return Err(self.error(header, index, why));
                 }
             }
+            is_at_end = rest.len() <= length;
             rest = rest.get(length + 1..).unwrap_or_default();
+        }
+
+        // Half a character of UTF-16 is decoded as a replacement character.
+        let is_short =
+            self.cells.len() < header.cells.len() || self.source.ends_with("\u{fffd}".as_bytes());
+        if is_at_end && is_short {
+            let why = "the file seems to be cut off here: if it is complete, add a line break";
+            return Err(self.error(header, self.cells.len() - 1, why));
         }
         Ok(())
     }

@@ -155,6 +155,11 @@ fn a_host_keeps_20_bytes_for_an_episode_also_after_a_health_check_and_a_failed_r
         let belief = Observation::new(id).episodes(episodes()).vector(&vector);
         store.space("s").unwrap().observe(belief).unwrap();
     }
+    // A failed write empties the writer's cache, which would offset what the host keeps.
+    disk.set_free(Some(0));
+    let write = Observation::new("a").episodes(["lost"]);
+    store.space("s").unwrap().observe(write).unwrap_err();
+    disk.set_free(None);
     let host = consilience::Host::new(store, &consilience::ConnectionSettings::default()).unwrap();
 
     let region = stats_alloc::Region::new(crate::ALLOCATOR);

@@ -273,7 +273,10 @@ fn overwriting_previews_a_value_that_the_pattern_hides() {
 
     ok(store, &["observe", "invoice", "--metadata", r#"{"a":1}"#]);
     assert!(overwrite(with_conflict).contains("2 concurrent values"));
-    assert_eq!(overwrite(with_conflict), "");
+    // Nothing is left to overwrite, but the store has only the value that the dump shows.
+    let again = overwrite(with_conflict);
+    assert_eq!(again.lines().count(), 1, "{again}");
+    assert!(again.ends_with("not restored, which `diff` lists: 1\n"));
 }
 
 #[test]

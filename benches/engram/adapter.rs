@@ -5,7 +5,6 @@
 #[allow(dead_code)]
 mod engram_adapter;
 
-use std::fs;
 use std::hint::black_box;
 use std::path::Path;
 

@@ -50,7 +50,7 @@ def test_two_nodes_have_the_same_patterns(tmp_path: Path, other: Path) -> None:
         change = next(changes)
         assert isinstance(change, consilience.Change.Updated)
         assert change.pattern.text == "from the command line"
-        assert command(other, "get", "here", "--json").count("from Python") == 1
+        assert json.loads(command(other, "get", "here", "--json"))["text"] == "from Python"
         [found] = store.peers()
         assert (found.id, found.state) == (peer, "in sync")
         with pytest.raises(TimeoutError):

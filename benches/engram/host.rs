@@ -144,7 +144,8 @@ fn serve(name: &str, directory: &Path, runs: usize) -> Result<Vec<(&'static str,
         disk = disk.max(directory_size(directory));
     }
 
-    let (start, written) = (Instant::now(), counter("io", "wchar:")?);
+    let start = Instant::now();
+    let written = counter("io", "wchar:")?;
     drop(server);
     let recalls = ((runs - 1) / RUNS_PER_RECALL) as f64;
     Ok(vec![

@@ -109,7 +109,7 @@ struct Cache<P, S> {
     /// Whether `unsaved` has changed since `converted` was built.
     is_stale: bool,
     /// Whether the space has changed since the last attempt to store `unsaved`. That suggests that
-    /// the disk has room again.
+    /// the disk has free space again.
     is_retry_due: bool,
     /// Whether the latest read failed, so that an outage is logged only once.
     is_failing: bool,

@@ -30,7 +30,8 @@ impl Shared {
     pub fn start(quotes_episodes: bool, default_threshold: Option<Threshold>) -> Result<Self> {
         let feeds = Arc::<Mutex<Vec<TenantFeed>>>::default();
         let accepts_writes = Arc::new(RwLock::new(true));
-        let (all, gate) = (feeds.clone(), accepts_writes.clone());
+        let all = feeds.clone();
+        let gate = accepts_writes.clone();
         let catch_up = move || {
             let start = Instant::now();
             let feeds = lock(&all).clone();

@@ -51,9 +51,9 @@ impl Space {
         let mut view = lock(&view);
         if episodes == Episodes::Listed && !view.is_whole {
             view.is_whole = true;
-            Arc::make_mut(&mut view.patterns)
-                .values_mut()
-                .for_each(Pattern::unpack);
+            for pattern in Arc::make_mut(&mut view.patterns).values_mut() {
+                Pattern::unpack(pattern);
+            }
         }
         if let Err(error) = view.update(&self.passive()) {
             // Only the process that has the store open is notified of a drop.

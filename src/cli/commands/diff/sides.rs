@@ -44,7 +44,8 @@ pub fn add(
     let (first, second) = (first?, second?);
 
     if cli.json {
-        let (first, second) = (first.unwrap_or_default(), second.unwrap_or_default());
+        let first = first.unwrap_or_default();
+        let second = second.unwrap_or_default();
         for (name, own, other) in [("first", &first, &second), ("second", &second, &first)] {
             row[format!("{name}_values")] = values::to_json(&own.values, writers);
             row[format!("{name}_only_episodes")] = json!(&own.episodes - &other.episodes);

@@ -118,7 +118,8 @@ impl Differences {
         dumped: &Pattern,
         stored: &Pattern,
     ) -> Vec<(Field, Vec<FieldValue>)> {
-        let (saved, held) = (dumped.values(), stored.values());
+        let saved = dumped.values();
+        let held = stored.values();
         let mut changed = Vec::new();
         let mut is_extended = false;
         for field in FIELDS {

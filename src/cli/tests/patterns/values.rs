@@ -54,7 +54,8 @@ fn observation(random: &mut Rng, chance: f64) -> Observation {
 fn dumped(line: &Value) -> Values {
     let mut values = Values::new();
     for event in line["events"].as_array().unwrap() {
-        let (opinion, description) = (&event["opinion"], &event["description"]);
+        let opinion = &event["opinion"];
+        let description = &event["description"];
         let replica = description["replica"]
             .as_str()
             .or(opinion["replica"].as_str());

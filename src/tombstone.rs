@@ -23,8 +23,8 @@
 //!    that remained visible after the removal. If survivors were not recorded at all, as in a
 //!    removal of more than 100 patterns, it covers only the similar patterns that cite one of its
 //!    old or reported episodes. A pattern that a feed undid stays covered without its embedding.
-//!    A pattern that has lost its embedding to a deletion is similar if it cites only old or
-//!    retracted episodes. The continuations of a survivor are survivors too.
+//!    A pattern that has lost its embedding to a deletion or an erasure is similar if it cites only
+//!    old or retracted episodes. The continuations of a survivor are survivors too.
 //! 3. A report by id is judged against the tombstone with its id. If no pattern has that id, it is
 //!    also judged against the similar tombstones whose old evidence it cites, or that were
 //!    removed **forever**.

@@ -225,9 +225,7 @@ impl BeliefFilter {
         }
 
         let mut records = self.index.all().iter().map(|tombstone| &tombstone.record);
-        if records.any(|record| !record.undone.is_empty())
-            || self.index.erased().deleted_count() > 0
-        {
+        if records.any(|record| !record.undone.is_empty()) || !self.index.erased().is_empty() {
             let remainders = patterns
                 .values()
                 .filter(|pattern| pattern.embedding.is_none());

@@ -270,15 +270,24 @@ impl Space {
         };
         let index = self.tombstone_index()?;
         let mut episodes = BTreeSet::new();
+        let mut stripped = Vec::new();
         for id in ids {
+            let mut has_embedding = false;
             match self.get(id) {
-                Err(error) if error.kind() == ErrorKind::Damaged => {}
-                pattern => {
-                    episodes.extend(pattern?.into_iter().flat_map(|pattern| pattern.episodes));
+                Ok(Some(pattern)) => {
+                    has_embedding = pattern.embedding.is_some();
+                    episodes.extend(pattern.episodes);
                 }
+                Err(error) if error.kind() != ErrorKind::Damaged => return Err(error),
+                _ => {}
             }
             if let Some(position) = index.position(id) {
-                episodes.extend(index.all()[position].record.episodes_to_erase());
+                let tombstone = &index.all()[position];
+                has_embedding |= tombstone.pattern.embedding.is_some();
+                episodes.extend(tombstone.record.episodes_to_erase());
+            }
+            if has_embedding && index.is_by_meaning() {
+                stripped.push(id);
             }
         }
         if episodes.is_empty() {
@@ -293,7 +302,10 @@ impl Space {
             }
         }
         // A whole batch could be too large for another process.
-        for update in index.erased().updates(ids, &episodes, &exempt, random()?)? {
+        for update in index
+            .erased()
+            .updates(ids, &episodes, &exempt, &stripped, random()?)?
+        {
             tombstones.change(update)?;
         }
         Ok(())

@@ -102,15 +102,15 @@ impl Erased {
         self.append(&markers, nonce)
     }
 
-    /// Whether a pattern has lost deleted episodes, and has no description other than a quote. An
-    /// engine's concurrent write leaves that of a baseless pattern.
+    /// Whether a pattern is what an engine's concurrent write has left of an erased or baseless
+    /// one. It then has no description other than a quote.
     pub fn is_remainder(&self, pattern: &Pattern) -> bool {
         pattern.embedding.is_none()
             && pattern.label.is_none()
             && pattern.metadata.is_none()
             && pattern.texts().all(|text| Quote::parse(text).is_some())
             && !pattern.sources.has_manual_writes
-            && self.is_thinned(&pattern.id)
+            && (self.is_thinned(&pattern.id) || self.is_stripped(&pattern.id))
     }
 
     /// Whether deletions have left a pattern with nothing but what engines derived from them. No

@@ -31,11 +31,16 @@ struct Sentinel {
     exempt: BTreeSet<Digest>,
     deleted: BTreeSet<Digest>,
     thinned: BTreeSet<Digest>,
+    stripped: BTreeSet<Digest>,
 }
 
 impl Sentinel {
     fn len(&self) -> usize {
-        self.episodes.len() + self.exempt.len() + self.deleted.len() + self.thinned.len()
+        self.episodes.len()
+            + self.exempt.len()
+            + self.deleted.len()
+            + self.thinned.len()
+            + self.stripped.len()
     }
 }
 
@@ -58,6 +63,7 @@ impl Erased {
                     Marker::Exempt(pattern) => sentinel.exempt.extend([pattern]),
                     Marker::Deleted(episode) => sentinel.deleted.extend([episode]),
                     Marker::Thinned(pattern) => sentinel.thinned.extend([pattern]),
+                    Marker::Stripped(pattern) => sentinel.stripped.extend([pattern]),
                     _ => {}
                 }
             }
@@ -78,6 +84,15 @@ impl Erased {
 
     pub(super) fn is_thinned(&self, pattern: &PatternId) -> bool {
         self.has(|sentinel| &sentinel.thinned, pattern.as_str())
+    }
+
+    pub(super) fn is_stripped(&self, pattern: &PatternId) -> bool {
+        self.has(|sentinel| &sentinel.stripped, pattern.as_str())
+    }
+
+    /// Whether nothing was erased or deleted.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     fn has(&self, digests: fn(&Sentinel) -> &BTreeSet<Digest>, id: &str) -> bool {
@@ -132,12 +147,14 @@ impl Erased {
     }
 
     /// Returns the updates for erasing `patterns`, which cite `episodes`. `exempt` lists the
-    /// patterns that [need an exemption](Self::needs_exemption), and `nonce` is a random number.
+    /// patterns that [need an exemption](Self::needs_exemption), and `stripped` those of `patterns`
+    /// that engines find by their embedding. `nonce` is a random number.
     pub fn updates(
         &self,
         patterns: &BTreeSet<PatternId>,
         episodes: &BTreeSet<EpisodeId>,
         exempt: &[PatternId],
+        stripped: &[&PatternId],
         nonce: u64,
     ) -> Result<Vec<Change>, Invalid> {
         let mut updates = Vec::new();
@@ -155,6 +172,9 @@ impl Erased {
         let mut markers: Vec<Unsalted<'_>> = Vec::new();
         for id in exempt.iter().filter(|id| !self.is_exempt(id)) {
             markers.push((Marker::Exempt, id.as_str()));
+        }
+        for id in stripped.iter().filter(|id| !self.is_stripped(id)) {
+            markers.push((Marker::Stripped, id.as_str()));
         }
         for id in episodes.iter().filter(|id| !self.contains(id)) {
             markers.push((Marker::Erased, id.as_str()));

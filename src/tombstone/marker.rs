@@ -101,6 +101,8 @@ pub enum Marker<'a> {
     Deleted(Digest),
     /// The salted digest of a pattern from which a deleted episode was retracted.
     Thinned(Digest),
+    /// The salted digest of a pattern whose embedding was erased.
+    Stripped(Digest),
     /// The space has deleted episodes.
     HasDeletions,
     /// The time at which the whole space was erased, in milliseconds since the Unix epoch.
@@ -183,6 +185,7 @@ impl<'a> Marker<'a> {
             ("exempt", _) => Self::Exempt(value.parse().ok()?),
             ("deleted", _) => Self::Deleted(value.parse().ok()?),
             ("thinned", _) => Self::Thinned(value.parse().ok()?),
+            ("stripped", _) => Self::Stripped(value.parse().ok()?),
             ("cleared", _) => Self::SpaceErasedAt(value.parse().ok()?),
             ("retired", _) => Self::Retired(value.parse().ok()?),
             ("salt", _) => Self::Salt(value),
@@ -258,6 +261,7 @@ impl fmt::Display for Marker<'_> {
             Self::Exempt(pattern) => write!(f, "exempt-{pattern}"),
             Self::Deleted(episode) => write!(f, "deleted-{episode}"),
             Self::Thinned(pattern) => write!(f, "thinned-{pattern}"),
+            Self::Stripped(pattern) => write!(f, "stripped-{pattern}"),
             Self::HasDeletions => write!(f, "deletions"),
             Self::SpaceErasedAt(time) => write!(f, "cleared-{time}"),
             Self::Retired(id) => write!(f, "retired-{id}"),
@@ -333,6 +337,7 @@ mod tests {
             (Marker::Exempt(id), "exempt-ID"),
             (Marker::Deleted(id), "deleted-ID"),
             (Marker::Thinned(id), "thinned-ID"),
+            (Marker::Stripped(id), "stripped-ID"),
             (Marker::HasDeletions, "deletions"),
             (Marker::SpaceErasedAt(7), "cleared-7"),
             (Marker::Retired(id), "retired-ID"),

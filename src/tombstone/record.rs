@@ -119,6 +119,7 @@ impl Tombstone {
                 | Marker::Exempt(_)
                 | Marker::Deleted(_)
                 | Marker::Thinned(_)
+                | Marker::Stripped(_)
                 | Marker::HasDeletions
                 | Marker::SpaceErasedAt(_)
                 | Marker::Retired(_)

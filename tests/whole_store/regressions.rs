@@ -78,3 +78,37 @@ fn an_interrupted_erasure_suppresses_no_later_evidence() {
         ],
     );
 }
+
+#[test]
+fn a_pattern_that_has_lost_its_embedding_to_an_erasure_keeps_no_retracted_episode() {
+    run(
+        1,
+        &[
+            (2, 1, Learn(0)),
+            (1, 0, Pull(2)),
+            (1, 1, EraseBelief(0)),
+            (2, 1, Learn(0)),
+            (1, 1, Overhear(2)),
+            (1, 1, Retract(0)),
+        ],
+    );
+    run(
+        9_200_179,
+        &[
+            (2, 0, Learn(0)),
+            (1, 0, Overhear(32)),
+            (0, 0, Learn(0)),
+            (0, 0, Pull(2)),
+            (0, 0, EraseBelief(0)),
+            (2, 0, Learn(0)),
+            (0, 0, Learn(0)),
+            (1, 0, Overhear(10)),
+            (1, 0, Learn(0)),
+            (1, 0, Pull(2)),
+            (1, 0, Learn(0)),
+            (1, 0, Overhear(4)),
+            (1, 0, Retract(16)),
+            (2, 0, Overhear(32)),
+        ],
+    );
+}

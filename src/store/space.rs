@@ -95,8 +95,11 @@ impl Space {
 
     /// Writes an observation, creating the pattern if necessary.
     ///
-    /// The write is durable when this returns. Nothing is written if the observation adds nothing
-    /// new. Fails if any of its values is invalid.
+    /// The write is durable when this returns. Fails if any value of the observation is invalid.
+    ///
+    /// An observation that only repeats what this node already holds is not recorded, so it loses
+    /// to a concurrent removal on another node. Values that only an engine has reported count as
+    /// new.
     pub fn observe(&self, observation: Observation) -> Result<()> {
         self.observe_all([observation]).map(drop)
     }
@@ -147,6 +150,10 @@ impl Space {
     }
 
     /// Adds episodes to a pattern without changing its other fields, creating it if necessary.
+    ///
+    /// Only the new episodes are recorded. An episode that the pattern already cites on this node
+    /// therefore loses to a concurrent removal or retraction on another node. Episodes that only an
+    /// engine has reported count as new.
     pub fn cite<E: AsRef<str>>(
         &self,
         pattern: impl AsRef<str>,

@@ -10,7 +10,7 @@ use std::sync::{PoisonError, RwLock};
 use super::database::Database;
 use super::parts::{Head, PART_BYTES, Parts};
 use crate::storage::index::Visit;
-use crate::storage::index::rows::{ACTIVE_CHECKSUM, SLED_SNAPSHOT, damaged};
+use crate::storage::index::rows::{ACTIVE_CHECKSUM, SLED_SNAPSHOT, damaged, is_block};
 
 /// Length of the checksum that ends each row.
 const CHECKSUM: usize = 4;
@@ -22,6 +22,10 @@ const CHECKED_SNAPSHOT: &[u8] = &[];
 /// Follows the hash in [`SLED_SNAPSHOT`] once a value is in parts. Earlier versions cannot read
 /// such a value. They see a mismatch, and rebuild the index.
 const HAS_PARTS: &[u8] = b"parts";
+/// A key in the tree of parts, whose value is never read: see [`Table::clean`].
+const SCRATCH: &[u8] = &[0];
+/// sled consolidates a page after ten writes, so this moves one page for every two blocks.
+const SCRATCH_WRITES: u8 = 5;
 
 /// The rows of the index. Reads may run concurrently with one writer.
 pub struct Table {
@@ -148,6 +152,9 @@ impl Table {
             }
         };
 
+        if old.is_some() && is_block(key) {
+            self.clean()?;
+        }
         if let Some(old) = old
             && let Some(old_head) = Row::head(key, &old)
             && head != Some(old_head)
@@ -156,6 +163,19 @@ impl Table {
             let readers = self.reading_parts.write();
             drop(readers.unwrap_or_else(PoisonError::into_inner));
             self.parts.remove(&self.database, key, old_head)?;
+        }
+        Ok(())
+    }
+
+    /// Makes sled move live pages out of its old segments, so that it can reuse them.
+    ///
+    /// Without its flusher, sled moves one page for each page that it consolidates. That is too
+    /// slow for the blocks, and the cheapest page to consolidate is that of a scratch row.
+    fn clean(&self) -> io::Result<()> {
+        // sled skips a write that leaves the value unchanged.
+        for value in 0..SCRATCH_WRITES {
+            self.database
+                .run(|_| self.parts.0.insert(SCRATCH, &[value]))?;
         }
         Ok(())
     }

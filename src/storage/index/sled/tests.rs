@@ -1,7 +1,7 @@
 use std::fs;
 
 use super::*;
-use crate::storage::index::rows::Kind;
+use crate::storage::index::rows::{BLOCKS, Kind};
 
 const PATTERNS: &[u8] = &[Kind::Pattern as u8];
 
@@ -110,4 +110,23 @@ fn a_purge_deletes_every_file_that_was_not_named() {
     let mut entries = directory::entries(directory.path()).unwrap();
     entries.sort();
     assert_eq!(entries, ["kept", "sled-1"].map(path));
+}
+
+#[test]
+#[ignore = "slow"]
+fn replaced_blocks_leave_fewer_obsolete_pages_than_other_rows() {
+    let [blocks, others] = [BLOCKS, PATTERNS].map(|prefix| {
+        let directory = tempfile::tempdir().unwrap();
+        let generation = Generation::open(directory.path(), 1).unwrap();
+        let mut random = fastrand::Rng::with_seed(1);
+        for round in 0..30_000_u32 {
+            let key = [prefix, &random.u32(..=round / 6).to_be_bytes()].concat();
+            let value = vec![random.u8(..); 1000];
+            generation
+                .apply(&[(key.into(), Some(value.into()))].into())
+                .unwrap();
+        }
+        generation.size().unwrap()
+    });
+    assert!(3 * blocks < 2 * others, "{blocks} and {others} bytes");
 }

@@ -250,12 +250,16 @@ fn sample(
     let mut members = newest_first(members);
     let newest = members.next()?;
     if let Some(earlier) = earlier
-        && newest.episode_count() >= SAMPLE_SIZE
-        && newest_first(&earlier.members)
-            .next()?
-            .episodes_end_like(newest, SAMPLE_SIZE)
+        && let Some(before) = newest_first(&earlier.members).next()
+        && before.episode_count() >= SAMPLE_SIZE
+        && let Some(added) = newest.added_to_highest(before, SAMPLE_SIZE)
     {
-        return Some(earlier.pattern.episodes.clone());
+        let mut sample = earlier.pattern.episodes.clone();
+        sample.extend(added);
+        while sample.len() > SAMPLE_SIZE {
+            sample.pop_first();
+        }
+        return Some(sample);
     }
 
     // Collecting is faster than inserting, and the first member usually fills the sample.

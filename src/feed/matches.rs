@@ -66,6 +66,5 @@ impl Matches {
 }
 
 fn digest_of(embedding: &[f32]) -> Digest {
-    let values: Vec<_> = embedding.iter().map(|value| value.to_le_bytes()).collect();
-    digest(values.as_flattened())
+    digest(bytemuck::cast_slice(embedding))
 }

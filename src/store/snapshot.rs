@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::handle::cached::View;
+use super::patterns::Partition;
 use super::space::Space;
 use crate::deletion::Shows;
 use crate::model::{Growth, Pattern, PatternId, Snapshot};
@@ -77,10 +78,14 @@ impl View {
             .and_then(|local| local.retractor.deleted(&space.name));
         let deleted_count = deleted.as_deref().map_or(0, Erased::deleted_count);
         let Some(mut changed) = changed else {
-            let entries = space.iter().map(|pattern| {
-                let pattern = pattern?;
-                Ok((pattern.id.clone(), self.packed(pattern)))
-            });
+            // Threads that prefetch would each leave a fragmented heap behind.
+            let entries = Partition::split(space, 1)
+                .into_iter()
+                .flatten()
+                .map(|pattern| {
+                    let pattern = pattern?;
+                    Ok((pattern.id.clone(), self.packed(pattern)))
+                });
             self.patterns = Arc::new(entries.collect::<Result<_>>()?);
             self.belief_cache = None;
             self.cursor = cursor;

@@ -82,9 +82,9 @@ impl Pattern {
         }
     }
 
-    /// Returns `true` only if both patterns have the same `count` highest episodes.
-    pub(crate) fn episodes_end_like(&self, other: &Self, count: usize) -> bool {
-        matches!((self.packed(), other.packed()), (Some(own), Some(theirs)) if own.ends_like(theirs, count))
+    /// See [`PackedEpisodes::added_to_highest`]. Returns `None` unless both patterns are packed.
+    pub(crate) fn added_to_highest(&self, earlier: &Self, count: usize) -> Option<Vec<EpisodeId>> {
+        self.packed()?.added_to_highest(earlier.packed()?, count)
     }
 
     /// Returns the episodes that `other` does not cite, in any order.

@@ -16,7 +16,7 @@ use crate::model::ids::{EpisodeId, NAME_MAX};
 
 const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
 
-/// Has room for any id or record.
+/// Fits any id or record.
 type Buffer = [u8; NAME_MAX];
 
 /// Clones share their records.
@@ -78,17 +78,27 @@ impl PackedEpisodes {
             .kmerge_by(|a, b| a > b)
     }
 
-    /// Returns `true` only if both sets have the same `count` highest ids. Decodes none.
-    pub fn ends_like(&self, other: &Self, count: usize) -> bool {
-        let [own, theirs] = [self, other].map(|set| {
-            set.groups().map(move |group| {
-                (
-                    &group.template,
-                    group.records.rchunks(count * group.width).next(),
-                )
-            })
-        });
-        own.eq(theirs)
+    /// Returns ids that give `earlier` the same `count` highest ones as this set, and decodes no
+    /// others. Returns `None` if such an id may have been removed.
+    pub fn added_to_highest(&self, earlier: &Self, count: usize) -> Option<Vec<EpisodeId>> {
+        let mut added = Vec::new();
+        for groups in self.groups().zip_longest(earlier.groups()) {
+            let (new, old) = groups
+                .both()
+                .filter(|(new, old)| new.template == old.template)?;
+            let pairs = new
+                .records()
+                .rev()
+                .merge_join_by(old.records().rev(), |a, b| b.cmp(a));
+            for pair in pairs.take(count) {
+                match pair {
+                    EitherOrBoth::Both(..) => {}
+                    EitherOrBoth::Left(record) => added.push(new.id(record)),
+                    EitherOrBoth::Right(_) => return None,
+                }
+            }
+        }
+        Some(added)
     }
 
     /// Whether any id passes `test`. Allocates nothing.
@@ -325,7 +335,16 @@ mod tests {
 
                 let [(packed, expected), (other, others)] = &sets;
                 assert_eq!(packed.len(), expected.len());
-                assert!(!packed.ends_like(other, 1) || expected.last() == others.last());
+                if let Some(added) = packed.added_to_highest(other, 3) {
+                    let updated: BTreeSet<_> = others.iter().chain(&added).collect();
+                    assert!(
+                        updated
+                            .into_iter()
+                            .rev()
+                            .take(3)
+                            .eq(expected.iter().rev().take(3))
+                    );
+                }
                 assert!(packed.iter().eq(expected.iter().cloned()));
                 assert!(packed.iter_descending().eq(expected.iter().rev().cloned()));
                 assert!(expected.iter().all(|id| packed.contains(id.as_str())));

@@ -13,13 +13,14 @@ mod space_erasure;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::{Duration, SystemTime};
 
 use self::deletions::Deletions;
 use self::sentinels::Sentinels;
-use self::space_erasure::Plan;
 pub use self::space_erasure::{EngineWrites, SpaceErasure};
+use self::space_erasure::{Plan, RecordsVersion};
 use crate::model::{Content, EpisodeId, SpaceName};
+use crate::platform::environment;
 use crate::replica::State;
 use crate::search::Search;
 use crate::tombstone::{Erased, space_of};
@@ -49,8 +50,10 @@ struct Watched {
 struct Progress {
     /// The erasure that has been applied to all recorded writes.
     erasure: Option<SpaceErasure>,
+    /// The state of those records at that time.
+    records: RecordsVersion,
     deletions: Option<Deletions>,
-    failed_at: Option<Instant>,
+    failed_at: Option<SystemTime>,
 }
 
 impl Retractor {
@@ -80,14 +83,15 @@ impl Retractor {
         }
 
         let mut progress = lock(&watched.progress);
-        if matches!(progress.failed_at, Some(at) if at.elapsed() < RETRY_DELAY) {
+        if matches!(progress.failed_at, Some(at) if (at..at + RETRY_DELAY).contains(&environment::now()))
+        {
             return Ok(());
         }
         match progress.update(&watched, &self.writer) {
             Ok(()) => progress.failed_at = None,
             Err(error) if error.is_about_a_drop() || error.is_store_closed() => {}
             Err(error) => {
-                if progress.failed_at.replace(Instant::now()).is_none() {
+                if progress.failed_at.replace(environment::now()).is_none() {
                     tracing::warn!(%space, %error, "cannot retract deleted episodes yet");
                 }
             }
@@ -158,11 +162,7 @@ impl Retractor {
 
     /// Records the writes of a feed, so that they are undone if it has missed an erasure.
     pub fn record(&self, space: &SpaceName, writes: EngineWrites) -> Result<()> {
-        space_erasure::record(&self.writer, space, writes)?;
-        if let Some(watched) = self.watched(space) {
-            lock(&watched.progress).erasure = None;
-        }
-        Ok(())
+        space_erasure::record(&self.writer, space, writes)
     }
 
     fn watched(&self, space: &SpaceName) -> Option<Arc<Watched>> {
@@ -198,6 +198,12 @@ impl Progress {
     fn update(&mut self, watched: &Watched, writer: &Writer) -> Result<()> {
         let header = watched.sentinels.load(writer)?;
         let time = header.erased_at().filter(|_| watched.is_main);
+        if time.is_some() {
+            let records = RecordsVersion::read(writer)?;
+            if std::mem::replace(&mut self.records, records) != records {
+                self.erasure = None;
+            }
+        }
         // A cutoff is in the future if this node's clock was the wrong one, and has been corrected.
         self.erasure
             .take_if(|erasure| Some(erasure.time) != time || erasure.is_in_future());

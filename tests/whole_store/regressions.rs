@@ -112,3 +112,22 @@ fn a_pattern_that_has_lost_its_embedding_to_an_erasure_keeps_no_retracted_episod
         ],
     );
 }
+
+#[test]
+fn an_erasure_is_applied_to_the_writes_whose_record_was_repaired() {
+    run(
+        12_000_432,
+        &[
+            (1, 0, Learn(0)),
+            (0, 0, Overhear(45)),
+            (1, 0, DropTenant),
+            (0, 0, LoseLogFile(47)),
+            (2, 0, WriteNote(0)),
+            (0, 0, Repair),
+            (2, 0, EraseTenant),
+            (1, 0, AddTenant(0)),
+            (1, 0, Pull(2)),
+            (0, 0, Overhear(30)),
+        ],
+    );
+}

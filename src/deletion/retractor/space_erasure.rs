@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Actor, Change, Dot, EpisodeId, PatternId, SpaceName};
 use crate::platform::environment;
+use crate::replica::Position;
 use crate::replica::erasure::{self, ALL_PATTERNS, Erasure, REMOVAL_BATCH};
 use crate::tombstone::space_of;
 use crate::writer::{Result, Writer, milliseconds};
@@ -49,6 +50,25 @@ impl SpaceErasure {
 /// The name of the space. Every version hides the tombstone space of a local space.
 fn records() -> Result<SpaceName> {
     Ok(space_of(&SpaceName::new(".feed/erasures")?))
+}
+
+/// Changes whenever the records may read differently: after a write, a load, a loss or a repair.
+#[derive(Clone, Copy, PartialEq, Default)]
+pub struct RecordsVersion {
+    end: Position,
+    written_until: Position,
+    lost: usize,
+}
+
+impl RecordsVersion {
+    pub fn read(writer: &Writer) -> Result<Self> {
+        let view = writer.space(&records()?).unwrap_or_default();
+        Ok(Self {
+            end: view.end,
+            written_until: view.written_until,
+            lost: view.lost.len(),
+        })
+    }
 }
 
 pub fn record(writer: &Writer, space: &SpaceName, batch: EngineWrites) -> Result<()> {

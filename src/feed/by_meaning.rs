@@ -6,11 +6,11 @@
 //! the stored pattern so that only new information is written.
 
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use super::matches::Matches;
-use super::run::{BATCH_SIZE, Run};
+use super::run::{BATCH_SIZE, Report, Run};
 use super::series::Series;
 use crate::beliefs::{BeliefFilter, Groups};
 use crate::model::codec::{digest, encode};
@@ -25,6 +25,8 @@ use crate::tombstone::{Admission, EpisodeTimes, Evidence, TombstoneIndex};
 use crate::writer::{Result, milliseconds};
 
 type IgnoredFields = BTreeSet<&'static str>;
+/// An observation with its [`Matches::key`].
+type Keyed = (Option<Digest>, model::Observation);
 
 impl Run<'_> {
     /// Writes what the observations add to the patterns with the same meaning. Returns the names of
@@ -42,25 +44,11 @@ impl Run<'_> {
             })
         })?;
 
-        let mut checked = Vec::new();
-        let mut repeated = Vec::new();
-        let mut times = EpisodeTimes::new();
-        for mut observation in observations {
-            let key = Matches::key(&observation);
-            let target = key.and_then(|key| known.get(&key));
-            if target.is_some() {
-                observation.embedding = None;
-            } else {
-                times.extend(observation.take_episode_times());
-            }
-            let id = observation.pattern.clone();
-            match (observation.validate(), target) {
-                (Ok(observation), Some(target)) => repeated.push((key, target, observation)),
-                (Ok(observation), None) => checked.push((key, observation)),
-                (Err(error), _) => self.report.refuse(id, error)?,
-            }
-        }
-
+        let Validated {
+            repeated,
+            mut checked,
+            times,
+        } = Validated::new(observations, &known, &mut self.report)?;
         tombstone_index.put_backlog_first(&mut checked);
         let mut ignored = IgnoredFields::new();
         let own_replica = space.store.incarnations()?.replica;
@@ -76,45 +64,10 @@ impl Run<'_> {
                 ignored: &mut ignored,
                 matches,
             };
-            for (key, target, observation) in repeated {
-                // If the pattern has just been removed, the next report matches again.
-                if assignments.remember(key, target) {
-                    assignments.add(target.clone(), observation);
-                }
-            }
-
-            let mut unassigned = Vec::new();
-            for (key, observation) in checked {
-                let Some(embedding) = observation.embedding() else {
-                    assignments.assign(None, observation, &[], &[]);
-                    continue;
-                };
-                // A pattern that is stored under the reported id needs no search.
-                let id = &observation.pattern;
-                if assignments.tombstone_index.active_position(id).is_none()
-                    && belief_cache.filter.returned_against(id).is_empty()
-                    && belief_cache.groups.contains(id, &embedding)
-                {
-                    assignments.remember(key, id);
-                    assignments.add(observation.pattern.clone(), observation);
-                } else {
-                    unassigned.push(Some((key, observation)));
-                }
-            }
-
-            for unassigned in unassigned.chunks_mut(BATCH_SIZE) {
-                let embeddings: Vec<_> = unassigned
-                    .iter()
-                    .flatten()
-                    .filter_map(|(_, observation)| observation.embedding())
-                    .collect();
-                let queries = embeddings.iter().map(Vec::as_slice);
-                let dirty_leaders = belief_cache.groups.match_or_insert(queries, |at, near| {
-                    let (key, observation) = unassigned[at].take()?;
-                    assignments.assign(key, observation, &embeddings[at], near)
-                });
-                belief_cache.dirty_leaders.extend(dirty_leaders);
-            }
+            assignments.add_repeated(repeated);
+            let unassigned = assignments.assign_by_id(checked, &belief_cache.groups);
+            let dirty_leaders = assignments.assign_by_search(unassigned, &mut belief_cache.groups);
+            belief_cache.dirty_leaders.extend(dirty_leaders);
 
             let changes = assignments.changes(own_replica, &belief_cache.groups);
             // The groups already contain the new patterns, but the store may still reject them.
@@ -135,6 +88,49 @@ impl Run<'_> {
     }
 }
 
+/// The valid observations of one report.
+struct Validated<'a> {
+    /// Those that the last report has matched, each with its pattern.
+    repeated: Vec<(Keyed, &'a PatternId)>,
+    /// All others.
+    checked: Vec<Keyed>,
+    times: EpisodeTimes,
+}
+
+impl<'a> Validated<'a> {
+    /// Skips the embeddings with a `known` match, and lists invalid observations in `report`.
+    fn new(
+        observations: &mut dyn Iterator<Item = Observation>,
+        known: &'a HashMap<Digest, PatternId>,
+        report: &mut Report,
+    ) -> Result<Self> {
+        let mut checked = Vec::new();
+        let mut repeated = Vec::new();
+        let mut times = EpisodeTimes::new();
+        for mut observation in observations {
+            let key = Matches::key(&observation);
+            let target = key.and_then(|key| known.get(&key));
+            if target.is_some() {
+                observation.embedding = None;
+            } else {
+                times.extend(observation.take_episode_times());
+            }
+            let id = observation.pattern.clone();
+            match (observation.validate(), target) {
+                (Ok(observation), Some(target)) => repeated.push(((key, observation), target)),
+                (Ok(observation), None) => checked.push((key, observation)),
+                (Err(error), _) => report.refuse(id, error)?,
+            }
+        }
+
+        Ok(Self {
+            repeated,
+            checked,
+            times,
+        })
+    }
+}
+
 /// The observations of one report, merged by the pattern to which they are assigned.
 struct Assignments<'a> {
     patterns: &'a Snapshot,
@@ -149,6 +145,62 @@ struct Assignments<'a> {
 }
 
 impl Assignments<'_> {
+    fn add_repeated(&mut self, repeated: Vec<(Keyed, &PatternId)>) {
+        for ((key, observation), target) in repeated {
+            // If the pattern has just been removed, the next report matches again.
+            if self.remember(key, target) {
+                self.add(target.clone(), observation);
+            }
+        }
+    }
+
+    /// Assigns the observations that have no embedding, or are stored under the reported id.
+    /// Returns the others.
+    fn assign_by_id(&mut self, observations: Vec<Keyed>, groups: &Groups) -> Vec<Keyed> {
+        let mut unassigned = Vec::new();
+        for (key, observation) in observations {
+            let Some(embedding) = observation.embedding() else {
+                self.assign(None, observation, &[], &[]);
+                continue;
+            };
+            let id = &observation.pattern;
+            if self.tombstone_index.active_position(id).is_none()
+                && self.filter.returned_against(id).is_empty()
+                && groups.contains(id, &embedding)
+            {
+                self.remember(key, id);
+                self.add(observation.pattern.clone(), observation);
+            } else {
+                unassigned.push((key, observation));
+            }
+        }
+        unassigned
+    }
+
+    /// Assigns each observation to its nearest pattern, or adds a new one to `groups`. Returns the
+    /// leaders of the groups that have changed.
+    fn assign_by_search(
+        &mut self,
+        observations: Vec<Keyed>,
+        groups: &mut Groups,
+    ) -> Vec<PatternId> {
+        let mut dirty_leaders = Vec::new();
+        let mut unassigned: Vec<_> = observations.into_iter().map(Some).collect();
+        for batch in unassigned.chunks_mut(BATCH_SIZE) {
+            let embeddings: Vec<_> = batch
+                .iter()
+                .flatten()
+                .filter_map(|(_, observation)| observation.embedding())
+                .collect();
+            let queries = embeddings.iter().map(Vec::as_slice);
+            dirty_leaders.extend(groups.match_or_insert(queries, |at, near| {
+                let (key, observation) = batch[at].take()?;
+                self.assign(key, observation, &embeddings[at], near)
+            }));
+        }
+        dirty_leaders
+    }
+
     /// Saves a match for the next report. Returns `false` unless the target is stored and visible.
     fn remember(&mut self, key: Option<Digest>, target: &PatternId) -> bool {
         let stored = self.filter.get(self.patterns, target);

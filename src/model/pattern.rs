@@ -146,49 +146,13 @@ impl Pattern {
 
         let opinions: Vec<Opinion> = newest_opinions(entries.opinions()).into_values().collect();
         let (confidence, strength) = summaries(&opinions);
-        let has_manual_writes = entries.iter().any(|(dot, entry)| {
-            let has_content = !entry.episodes.is_empty() || entry.description.is_some();
-            !dot.actor.is_engine() && has_content
-        });
-        let has_entry = |is_engine| {
-            let mut dots = entries.iter().map(|(dot, _)| dot);
-            dots.any(|dot| dot.actor.is_engine() == is_engine)
-        };
-        let manual_episodes = (has_entry(false) && (has_entry(true) || !has_manual_writes))
-            .then(|| entries.manual_entries().episodes());
-
+        let (has_manual_writes, manual_episodes) = manual_writes(&entries);
         let provenance = Provenance::read(&entries, |digest| contents.get(digest));
         let mut descriptions = ranked(&entries);
-        let (are_similar, mean) = compare_embeddings(&descriptions, &contents);
-        let lowest = descriptions.iter().filter_map(|d| d.embedding).min();
-        if !are_similar {
-            // Engines write the weight 0. All versions add further evidence to the meaning with the
-            // lowest digest, so its time must not decide.
-            descriptions.sort_by_key(|d| (d.weight == 0).then_some(d.embedding != lowest));
-        }
-
-        // Prefer a real label: some applications fall back to using the id as the label.
-        let labels = || {
-            descriptions
-                .iter()
-                .filter_map(|description| description.label.as_ref())
-        };
-        let label = labels()
-            .find(|label| label.as_str() != id.as_str())
-            .or(labels().next())
-            .cloned();
-
-        let vectors = distinct(&descriptions, |description| description.embedding);
+        let meaning = Meaning::read(&mut descriptions, &mut contents);
+        let label = best_label(&id, &descriptions);
         let texts = distinct(&descriptions, |description| description.text);
         let metadata = distinct(&descriptions, |description| description.metadata);
-
-        let first = lowest.as_ref().filter(|_| mean.is_some());
-        let first_embedding = first
-            .and_then(|digest| Some(contents.get(digest)?.clone().into_embedding()?.into_f32()));
-        let mut best = vectors
-            .iter()
-            .filter_map(|digest| contents.remove(digest)?.into_embedding());
-        let embedding = mean.or_else(|| best.next().map(Embedding::into_f32));
 
         let text_authors = text_authors(&entries, &texts);
         let mut other_texts: Vec<Text> = texts
@@ -203,8 +167,8 @@ impl Pattern {
             confidence,
             strength,
             label,
-            embedding,
-            is_conflict: !are_similar || has_rival_texts || metadata.len() > 1,
+            embedding: meaning.embedding,
+            is_conflict: !meaning.are_similar || has_rival_texts || metadata.len() > 1,
             observed_at: last_observed(&entries, &opinions),
             text: (!other_texts.is_empty()).then(|| other_texts.remove(0)),
             other_texts,
@@ -214,7 +178,7 @@ impl Pattern {
             sources: Box::new(Sources {
                 opinions,
                 has_manual_writes,
-                first_embedding,
+                first_embedding: meaning.first_embedding,
                 manual_episodes,
                 dissenters: dissenters(&text_authors),
                 text_authors,
@@ -408,6 +372,68 @@ impl Pattern {
             .or(self.embedding.as_ref())
             .map(Vec::as_slice)
     }
+}
+
+/// What the concurrent embeddings of a pattern amount to.
+struct Meaning {
+    are_similar: bool,
+    embedding: Option<Vec<f32>>,
+    /// See [`Sources::first_embedding`].
+    first_embedding: Option<Vec<f32>>,
+}
+
+impl Meaning {
+    /// Takes the embedding from `contents`. If the [`ranked`] descriptions differ in meaning, moves
+    /// those of the one that is shown to the front.
+    fn read(descriptions: &mut [&Description], contents: &mut BTreeMap<Digest, Content>) -> Self {
+        let (are_similar, mean) = compare_embeddings(descriptions, contents);
+        let lowest = descriptions.iter().filter_map(|d| d.embedding).min();
+        if !are_similar {
+            // Engines write the weight 0. All versions add further evidence to the meaning with the
+            // lowest digest, so its time must not decide.
+            descriptions.sort_by_key(|d| (d.weight == 0).then_some(d.embedding != lowest));
+        }
+
+        let vectors = distinct(descriptions, |description| description.embedding);
+        let first = lowest.as_ref().filter(|_| mean.is_some());
+        let first_embedding = first
+            .and_then(|digest| Some(contents.get(digest)?.clone().into_embedding()?.into_f32()));
+        let mut best = vectors
+            .iter()
+            .filter_map(|digest| contents.remove(digest)?.into_embedding());
+        let embedding = mean.or_else(|| best.next().map(Embedding::into_f32));
+
+        Self {
+            are_similar,
+            embedding,
+            first_embedding,
+        }
+    }
+}
+
+/// Returns [`Sources::has_manual_writes`] and [`Sources::manual_episodes`].
+fn manual_writes(entries: &Entries) -> (bool, Option<BTreeSet<EpisodeId>>) {
+    let has_manual_writes = entries.iter().any(|(dot, entry)| {
+        let has_content = !entry.episodes.is_empty() || entry.description.is_some();
+        !dot.actor.is_engine() && has_content
+    });
+    let has_entry = |is_engine| {
+        let mut dots = entries.iter().map(|(dot, _)| dot);
+        dots.any(|dot| dot.actor.is_engine() == is_engine)
+    };
+    let manual_episodes = (has_entry(false) && (has_entry(true) || !has_manual_writes))
+        .then(|| entries.manual_entries().episodes());
+
+    (has_manual_writes, manual_episodes)
+}
+
+/// Prefers a real label, because some applications fall back to using the id as the label.
+fn best_label(id: &PatternId, descriptions: &[&Description]) -> Option<Label> {
+    let mut labels = descriptions
+        .iter()
+        .filter_map(|description| description.label.as_ref());
+    let real = labels.clone().find(|label| label.as_str() != id.as_str());
+    real.or(labels.next()).cloned()
 }
 
 /// Returns the descriptions, ranked by evidence and then by recency.

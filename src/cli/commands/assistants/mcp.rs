@@ -80,29 +80,37 @@ pub fn mcp(options: Mcp, program: &[OsString], cli: &Cli) -> Result<()> {
         opened: Mutex::default(),
     });
     if let Some(path) = &options.import {
-        let parsed = Import::read_with(path, open_decoded)?;
-        if options.dry_run {
-            return show_import(&parsed, cli);
-        }
-        let (home, memory) = memory.open()?;
-        if memory.primary().space().inspect().is_shared()? {
-            say!(
-                "every member can read what you import from {}, and the names of its files. \
-                 --dry-run lists the facts",
-                path.display()
-            );
-            ensure(
-                options.yes || confirm("Share this?")?,
-                "nothing was imported",
-            )?;
-        }
-        return import_tracked(home.store(), memory.primary(), path, &parsed, cli);
+        return confirm_and_import(path, &options, &memory, cli);
     }
     if let Some(path) = &options.export {
         let (home, memory) = memory.open()?;
         return export(home.store(), memory.primary(), path, cli);
     }
+    serve(options, &memory, program, cli)
+}
 
+fn confirm_and_import(path: &Path, options: &Mcp, memory: &LazyMemory, cli: &Cli) -> Result<()> {
+    let parsed = Import::read_with(path, open_decoded)?;
+    if options.dry_run {
+        return show_import(&parsed, cli);
+    }
+    let (home, memory) = memory.open()?;
+    if memory.primary().space().inspect().is_shared()? {
+        say!(
+            "every member can read what you import from {}, and the names of its files. \
+                 --dry-run lists the facts",
+            path.display()
+        );
+        ensure(
+            options.yes || confirm("Share this?")?,
+            "nothing was imported",
+        )?;
+    }
+    import_tracked(home.store(), memory.primary(), path, &parsed, cli)
+}
+
+/// Answers the client until it disconnects, or a signal arrives.
+fn serve(options: Mcp, memory: &Arc<LazyMemory>, program: &[OsString], cli: &Cli) -> Result<()> {
     let (exit_sender, exit_receiver) = channel();
     let signal_sender = exit_sender.clone();
     let mut start_last_sync = last_sync::prepare(program, cli)?;
@@ -124,27 +132,21 @@ pub fn mcp(options: Mcp, program: &[OsString], cli: &Cli) -> Result<()> {
         move |result| drop(exit_sender.send(result.map_err(Failure::from))),
     )?;
 
-    let mut last_message = String::new();
-    let home = loop {
-        match memory.open() {
-            Ok((home, _)) => break home,
-            // Tool calls fail with the same message until the other process resumes or exits.
-            Err(Failure {
-                code: Code::Locked,
-                message,
-            }) if message != last_message => {
-                say!("{message}");
-                last_message = message;
-            }
-            Err(failure) if failure.code != Code::Locked => return Err(failure),
-            Err(_) => {}
-        }
-        if let Ok(result) = exit_receiver.recv_timeout(POLL_INTERVAL) {
-            return result;
-        }
+    let Some(home) = memory.wait_until_open(&exit_receiver)? else {
+        return Ok(());
     };
+    opened.get_or_init(|| home.store().clone());
+    run_services(options, &home, &exit_receiver, cli)
+}
 
-    let store = opened.get_or_init(|| home.store().clone()).clone();
+/// Runs the nodes, the shared folder and the web UI until the exit, and then closes the stores.
+fn run_services(
+    options: Mcp,
+    home: &Home,
+    exit_receiver: &Receiver<Result<()>>,
+    cli: &Cli,
+) -> Result<()> {
+    let store = home.store();
     home.record_name();
     let mut services = RunOptions::default();
     services.prepares_search = true;
@@ -158,16 +160,16 @@ pub fn mcp(options: Mcp, program: &[OsString], cli: &Cli) -> Result<()> {
             say!("another process has the store open: shared folder sync starts when it exits");
         }
     }
-    let exchange = exchange::start(folder, &store, home.served_memories(), cli)?;
+    let exchange = exchange::start(folder, store, home.served_memories(), cli)?;
     if is_interactive(Streams::Stdin) {
         say!("waiting for an assistant: add this command to its configuration");
     }
     let result = serve_web_ui(
         &options.monitoring,
-        &store,
+        store,
         home.served_memories().as_ref(),
         cli,
-        &exit_receiver,
+        exit_receiver,
     );
 
     // Dropping the background sync runs one final exchange.
@@ -186,6 +188,29 @@ struct LazyMemory {
 }
 
 impl LazyMemory {
+    /// Retries while the store is locked. Returns `None` if the server exits first.
+    fn wait_until_open(&self, exit_receiver: &Receiver<Result<()>>) -> Result<Option<Arc<Home>>> {
+        let mut last_message = String::new();
+        loop {
+            match self.open() {
+                Ok((home, _)) => return Ok(Some(home)),
+                // Tool calls fail with the same message until the other process resumes or exits.
+                Err(Failure {
+                    code: Code::Locked,
+                    message,
+                }) if message != last_message => {
+                    say!("{message}");
+                    last_message = message;
+                }
+                Err(failure) if failure.code != Code::Locked => return Err(failure),
+                Err(_) => {}
+            }
+            if let Ok(result) = exit_receiver.recv_timeout(POLL_INTERVAL) {
+                return result.map(|()| None);
+            }
+        }
+    }
+
     /// Returns the store and the memory, opening them if necessary.
     fn open(&self) -> Result<(Arc<Home>, Arc<ClientMemories>)> {
         let mut opened = lock(&self.opened);

@@ -3,7 +3,7 @@
 //! Whatever a hook prints costs the assistant attention and goes to its provider, so it prints as
 //! little as it can: nothing about other projects, nothing that the session has already seen, and
 //! never a secret. A session can start before its machine has synced, so every hook also sends the
-//! pins and preferences that the session is missing, and says which of its facts are outdated.
+//! facts that a new session would get and this one is missing, and says which ones are outdated.
 //!
 //! Shared memories are untrusted. Each is searched separately, so it has no influence on which
 //! personal facts are selected, and all of them together get one share of the space.
@@ -192,14 +192,14 @@ impl Hook {
     /// names neither a directory nor a session.
     ///
     /// The returned facts are recorded under `store_directory`, so a session gets each once. With
-    /// every prompt, it also gets any missing preferences, and learns which of its facts have
+    /// every prompt, it also gets what a new session would, and learns which of its facts have
     /// been corrected or deleted.
     ///
     /// Fails if a space cannot be read, or belongs to a shared memory: see [`Hook::recall_shared`].
     pub fn recall(&self, spaces: &[Space], store_directory: Option<&Path>) -> Result<String> {
         let hook = self.in_session(store_directory).tracking(store_directory);
         let personal = hook.select_personal(spaces)?;
-        Ok(hook.render(&personal, Vec::new()))
+        Ok(hook.render(personal, Vec::new()))
     }
 
     /// Like [`Hook::recall`], followed by facts from the shared memories of `store`.
@@ -213,7 +213,7 @@ impl Hook {
         let shared = hook.select_attached(store, directory);
         let personal = hook.select_personal(spaces);
         let shared = shared.finish();
-        Ok(hook.render(&personal?, shared))
+        Ok(hook.render(personal?, shared))
     }
 
     /// Like [`Hook::recall`] for one shared memory. The text marks each line as written by a
@@ -229,7 +229,7 @@ impl Hook {
             .in_session(store_directory)
             .tracking(store_directory.filter(|_| attached.is_some()));
         let shared = hook.select_shared(memory, bound.as_deref())?;
-        Ok(hook.render(&[], vec![shared]))
+        Ok(hook.render(Vec::new(), vec![shared]))
     }
 
     /// Returns a copy that knows what its session has been told.
@@ -256,7 +256,7 @@ impl Hook {
     }
 
     /// Formats the facts that the session has not seen and that fit, and records them.
-    fn render(self, personal: &[Selection], mut shared: Vec<SharedSelection>) -> String {
+    fn render(self, mut personal: Vec<Selection>, mut shared: Vec<SharedSelection>) -> String {
         let mut session = self.session;
         let mut output = Output::new(&self.input.prompt, self.reader);
         for overdue in self.overdue.iter().take(MAX_WARNINGS) {
@@ -283,7 +283,10 @@ impl Hook {
                 .map(|session| session.insert_marker(START_MISSED));
         } else {
             shared.sort_by_key(|memory| (!memory.is_bound, memory.name.clone()));
-            left_out = budget::fill(&mut output, personal, &shared, session.as_mut());
+            if output.has_prompt() {
+                budget::choose_for_prompt(&mut personal, &mut shared);
+            }
+            left_out = budget::fill(&mut output, &personal, &shared, session.as_mut());
             if let Some(session) = session
                 .as_mut()
                 .filter(|session| session.has_marker(START_MISSED))
@@ -367,7 +370,8 @@ impl Hook {
         )?;
 
         // Without a membership, the authors are "unknown".
-        let has_facts = selection.facts.len() + selection.pinned.len() > 0;
+        let has_facts =
+            selection.facts.len() + selection.relevant.len() + selection.pinned.len() > 0;
         let membership = has_facts
             .then(|| memory.membership().ok())
             .flatten()
@@ -421,7 +425,7 @@ impl Hook {
             let results = results
                 .into_iter()
                 .filter(|result| is_showable(&result.pattern));
-            selection.facts = relevant(prompt, results, &projects);
+            selection.relevant = relevant(prompt, results, &projects);
         }
         Ok(selection)
     }
@@ -452,10 +456,14 @@ impl Hook {
         selection.changes = outdated.changes;
         let instructions =
             selection.add_instructions(outline, &projects, session, outdated.successors)?;
+        let unread_instructions = selection.unread;
+        selection.add_for_project(outline, &projects, &instructions)?;
         if self.input.prompt.is_empty() {
-            selection.add_for_project(outline, &projects, &instructions)?;
             let remotes = projects.left_behind(&self.former_remotes).into_iter();
             selection.moves = remotes.map(|id| move_command(id, origin)).collect();
+        } else {
+            // A new session would not get the unread facts either.
+            selection.unread = unread_instructions;
         }
         Ok(())
     }

@@ -1,29 +1,32 @@
 //! Tests that hooks keep a running session up to date.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
 
 use fastrand::Rng;
 use serde_json::json;
 
 use super::ranking::Memories;
 use crate::seeds::seeds;
-use crate::{json as parse, ok};
+use crate::{consilience, json as parse, ok};
 
 /// Whether each text is pinned.
 type Facts = BTreeMap<String, bool>;
 
-/// The facts that an assistant knows from the output of its hooks, by tag.
+/// The facts that an assistant knows from the output of its hooks, by tag, and its id if it is a
+/// subagent.
 #[derive(Default)]
-struct Context(BTreeMap<String, (String, bool)>);
+struct Context(BTreeMap<String, (String, bool)>, Option<&'static str>);
 
 impl Context {
     /// Runs the hook, and fails if it says anything that the assistant already knows.
     fn prompt(&mut self, memories: &Memories, prompt: &str) -> String {
-        let input =
-            json!({ "session_id": "one", "cwd": memories.project("shop"), "prompt": prompt });
-        let output = memories.recall(&[], &input);
-        assert!(output.chars().count() < 10_000);
+        let input = json!({ "session_id": "one", "agent_id": self.1, "cwd": memories.project("shop"), "prompt": prompt });
+        self.read(memories.recall(&[], &input))
+    }
+
+    fn read(&mut self, output: String) -> String {
+        assert!(output.len() <= 10_000);
         let mut is_pinned = false;
         for line in output.lines() {
             let Some(item) = line.strip_prefix("- ") else {
@@ -50,6 +53,25 @@ impl Context {
         output
     }
 
+    /// Resumes the session in Gemini CLI, which drops what hooks have added, or in another client.
+    fn resume(&mut self, memories: &Memories, is_gemini: bool) {
+        let input =
+            json!({ "session_id": "one", "cwd": memories.project("shop"), "source": "resume" });
+        let mut hook = consilience(&memories.store);
+        if is_gemini {
+            self.0.clear();
+            hook.env("GEMINI_SESSION_ID", "one");
+        }
+        let path = memories.store.with_extension("json");
+        fs::write(&path, input.to_string()).unwrap();
+        let output = hook
+            .arg("recall")
+            .stdin(File::open(path).unwrap())
+            .output()
+            .unwrap();
+        self.read(String::from_utf8(output.stdout).unwrap());
+    }
+
     fn facts(&self) -> Facts {
         self.0.values().cloned().collect()
     }
@@ -62,11 +84,11 @@ fn id_of(memories: &Memories, text: &str) -> String {
 
 fn edit(memories: &Memories, facts: &mut Facts, erased: &mut Vec<String>, random: &mut Rng) {
     let run = |arguments: &[&str]| ok(&memories.store, arguments);
-    let start = ["Always use", "Stopped at"][random.usize(0..2)];
+    let start = ["Always use", "Stopped at", "Sells"][random.usize(0..3)];
     let new = format!("{start} item{:05}", random.u16(..));
     let action = random.u8(0..12);
     let Some((old, is_pinned)) = random.choice(facts.clone()).filter(|_| action > 2) else {
-        run(&["remember", &new]);
+        run(&["remember", &new, "--about=shop"][..2 + usize::from(start == "Sells")]);
         facts.insert(new, false);
         return;
     };
@@ -79,6 +101,12 @@ fn edit(memories: &Memories, facts: &mut Facts, erased: &mut Vec<String>, random
             erased.push(old);
         }
         5..8 => {
+            // A fact stays with its entity.
+            let new = if old.starts_with("Sells") {
+                new.replace(start, "Sells")
+            } else {
+                new.replace("Sells", "Stopped at")
+            };
             run(&["correct", &old, &new]);
             facts.insert(new, is_pinned);
         }
@@ -101,23 +129,26 @@ fn what_a_session_is_told_adds_up_to_the_state_of_another_machine() {
         let mut random = Rng::with_seed(seed);
         let mut facts = Facts::new();
         let mut erased = Vec::new();
-        let mut context = Context::default();
+        let mut contexts = [None, Some("subagent")].map(|agent| Context(BTreeMap::new(), agent));
         for round in 0..20 {
             for _ in 0..random.u8(1..4) {
                 edit(&desktop, &mut facts, &mut erased, &mut random);
             }
             ok(&desktop.store, &exchange[..2]);
             ok(&laptop.store, &exchange);
-            if random.u8(0..4) == 0 {
-                continue;
+            match random.u8(0..8) {
+                0 | 1 => continue,
+                2 | 3 => contexts[0].resume(&laptop, random.bool()),
+                _ => {}
             }
 
+            let context = &mut contexts[usize::from(random.u8(0..3) == 0)];
             let output = context.prompt(&laptop, if round == 0 { "" } else { "continue" });
             println!("seed {seed}, round {round}:\n{output}");
             let told = context.facts();
             let mut expected = facts.clone();
             expected.retain(|text, is_pinned| {
-                *is_pinned || text.starts_with("Always") || told.contains_key(text)
+                *is_pinned || !text.starts_with("Stopped") || told.contains_key(text)
             });
             assert_eq!(told, expected);
             assert!(!erased.iter().any(|text| output.contains(text)));
@@ -197,4 +228,62 @@ fn what_does_not_fit_follows_with_the_next_prompts() {
         assert_eq!(context.facts().len(), expected);
         memories.assistant().forget_all();
     }
+}
+
+#[test]
+fn a_change_sends_no_project_fact_that_is_too_old_for_a_new_session() {
+    let memories = Memories::new();
+    let facts: Vec<_> = (0..150).map(|n| format!("Sells item{n}")).collect();
+    memories.add(
+        "shop",
+        "project",
+        &facts.iter().map(String::as_str).collect::<Vec<_>>(),
+    );
+    let mut context = Context::default();
+    context.prompt(&memories, "");
+
+    ok(
+        &memories.store,
+        &["remember", "--about=shop", "The coupon test fails"],
+    );
+    let output = context.prompt(&memories, "continue");
+    assert!(
+        output.contains("coupon") && output.lines().count() == 2,
+        "{output}"
+    );
+}
+
+#[test]
+fn pins_in_any_script_arrive_within_the_byte_limit() {
+    let memories = Memories::new();
+    for number in 0..6 {
+        let word = format!("rule{number}");
+        ok(
+            &memories.store,
+            &["remember", &format!("{word} {}", "规则".repeat(400))],
+        );
+        ok(&memories.store, &["pin", &word]);
+    }
+
+    let mut context = Context::default();
+    for prompt in ["", "continue", "continue"] {
+        context.prompt(&memories, prompt);
+    }
+    assert_eq!(context.facts().len(), 6);
+}
+
+#[test]
+fn search_words_choose_no_project() {
+    let memories = Memories::new().with_two_projects();
+    let facts = [
+        "Always be brief (style, tides, length).",
+        "Always use tabs (tides)",
+        "Never rebase tides (git, shop)",
+    ];
+    memories.add("User", "person", &facts);
+    let output = Context::default().prompt(&memories, "");
+    assert_eq!(
+        facts.map(|fact| output.contains(fact)),
+        [true, false, false]
+    );
 }

@@ -3,18 +3,43 @@
 //! Changes to earlier facts and pinned facts come first. Standing instructions, other personal
 //! facts and shared facts then take turns, and whichever has used the fewest characters goes next.
 //! So each gets about a third of the output, and what one does not need goes to the others.
-//! Changes, pins and instructions that do not fit follow with the next prompt.
+//! Changes, pins and instructions that do not fit follow with the next prompt. So do the facts that
+//! a new session would get.
 
 use std::collections::VecDeque;
 
 use super::outdated::Change;
-use super::render::{Label, Output, Section};
+use super::render::{Label, Output, Reader, Section};
 use super::selection::{Selection, SharedSelection};
 use super::session::{Session, Source};
 use crate::search::searcher::SearchResult;
 
 /// A fact, its source, and its memory if that is a shared one.
 type Item<'a> = (&'a SearchResult, &'a Source, Option<&'a SharedSelection>);
+
+/// Leaves in each selection the facts that match the prompt, followed by those that would fit into
+/// the start of a new session. Without that bound, each change would send ever older facts.
+pub fn choose_for_prompt(personal: &mut [Selection], shared: &mut [SharedSelection]) {
+    let mut new = Session::default();
+    fill(
+        &mut Output::new("", Reader::Assistant),
+        personal,
+        shared,
+        Some(&mut new),
+    );
+
+    let shared = shared.iter_mut().map(|memory| &mut memory.selection);
+    for Selection {
+        source,
+        facts,
+        relevant,
+        ..
+    } in personal.iter_mut().chain(shared)
+    {
+        facts.retain(|fact| new.has_seen(&new.describe(source, &fact.pattern, false)));
+        facts.splice(..0, relevant.drain(..));
+    }
+}
 
 /// Adds what fits and is new to the session, and returns the number of facts that do not fit.
 pub fn fill(
@@ -53,7 +78,8 @@ pub fn fill(
         });
         if !output.push(section, fact, label, given.map(|given| given.tag())) {
             left_out += 1;
-            is_complete &= !matches!(section, Section::Pinned | Section::Instructions);
+            is_complete &=
+                !output.has_prompt() && matches!(section, Section::Facts | Section::Shared);
             return;
         }
         let has_corrected = |other: &SharedSelection| other.copies.has_corrected(&fact.pattern);

@@ -30,6 +30,7 @@ pub struct Input {
     /// Empty at the start of a session.
     pub prompt: String,
     pub workspace: Option<Workspace>,
+    /// Identifies one context, so a subagent has its own.
     pub session_id: Option<String>,
     pub event: Option<String>,
     pub client: Client,
@@ -66,13 +67,24 @@ impl Input {
         };
         let directory =
             field(&["/cwd", "/workspace_roots/0"]).or((client == Client::Cursor).then_some(""));
+        // Codex gives a subagent the session id of its parent.
+        let context_id = |session: &str| match field(&["/agent_id"]) {
+            Some(agent) => format!("{session}\0{agent}"),
+            None => session.into(),
+        };
+        let is_context_lost = match field(&["/source"]) {
+            Some("clear" | "compact") => true,
+            // Gemini CLI restores a session without the messages that hooks have added.
+            Some("resume") => client == Client::GeminiCli,
+            _ => false,
+        };
         Self {
             prompt: without_hook_context(field(&["/prompt"]).unwrap_or_default()).into(),
             workspace: directory.map(|directory| Workspace::new(&native_path(directory))),
-            session_id: session_id.map(Into::into),
+            session_id: session_id.map(context_id),
             event: field(&["/hook_event_name", "/hookEventName"]).map(Into::into),
             client,
-            is_context_lost: matches!(field(&["/source"]), Some("clear" | "compact")),
+            is_context_lost,
         }
     }
 
@@ -80,7 +92,8 @@ impl Input {
         INJECTED.iter().any(|start| self.prompt.starts_with(start))
     }
 
-    /// Gemini CLI runs the hook after `/clear`, but does not use its output.
+    /// Gemini CLI runs the hook after `/clear`, but does not use its output. A resumed session is
+    /// treated alike, because the client is then replacing its history too.
     pub fn discards_output(&self) -> bool {
         self.client == Client::GeminiCli && self.is_context_lost
     }

@@ -255,7 +255,7 @@ impl<'a> Projects<'a> {
         let mut projects = if self.known.contains(&own) {
             BTreeSet::from([own])
         } else {
-            self.mentioned_in(&format!("{name} {statement}"))
+            self.mentioned_in(&format!("{name} {}", self.without_search_words(statement)))
         };
         if projects.is_empty() {
             let mut cache = self.by_entity.borrow_mut();
@@ -315,7 +315,7 @@ impl<'a> Projects<'a> {
         let mut mentions = BTreeMap::<Key, usize>::new();
         let sample = || entity.facts.iter().rev().take(MAX_SAMPLED_FACTS);
         for fact in sample() {
-            for project in self.mentioned_in(&fact.text()) {
+            for project in self.mentioned_in(self.without_search_words(&fact.text())) {
                 *mentions.entry(project).or_default() += 1;
             }
         }
@@ -370,6 +370,18 @@ impl<'a> Projects<'a> {
             }
         }
         vocabularies
+    }
+
+    /// Removes the list in parentheses with which assistants end a fact. Its words are chosen to be
+    /// found, and do not say what the fact is about. A single item stays, as does a list of
+    /// projects.
+    fn without_search_words<'t>(&self, statement: &'t str) -> &'t str {
+        let is_project = |item| self.known.contains(&key(item));
+        let open = statement.trim_end_matches(['.', ' ']).strip_suffix(')');
+        match open.and_then(|open| open.rsplit_once(" (")) {
+            Some((fact, list)) if list.contains(',') && !list.split(',').all(is_project) => fact,
+            _ => statement,
+        }
     }
 
     fn mentioned_in(&self, text: &str) -> BTreeSet<Key> {

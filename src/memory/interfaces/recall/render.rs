@@ -44,12 +44,15 @@ const MAX_OUTPUT_CHARS: usize = 2_000;
 const MAX_MEMORY_CHARS: usize = 300;
 /// The maximum number of conflicting versions that are shown with a fact.
 const MAX_OTHER_VERSIONS: usize = 2;
-/// Pinned facts have this many characters in addition. Clients cut a hook's output at 10,000.
-const MAX_PINNED_CHARS: usize = 6_000;
+/// Clients cut a hook's output at 10,000 characters, and Codex at 10,000 bytes.
+const MAX_TOTAL_BYTES: usize = 10_000;
+/// Pinned facts have this many bytes in addition to [`MAX_OUTPUT_CHARS`]. A single one can be
+/// longer.
+const MAX_PINNED_BYTES: usize = 6_000;
 /// The list of changes also has this many in addition.
-const MAX_CHANGES_CHARS: usize = 1_800;
-/// Deleted texts are quoted only while the list is shorter than this, to leave room for the tags.
-const MAX_QUOTING_CHARS: usize = 600;
+const MAX_CHANGES_BYTES: usize = 1_800;
+/// Deleted texts are quoted only while the list is shorter than this, so that the tags still fit.
+const MAX_QUOTING_BYTES: usize = 600;
 /// Longer deleted facts are not quoted, because the session may have had only an excerpt.
 const MAX_DELETED_CHARS: usize = MAX_MEMORY_CHARS / 2;
 /// The characters that are kept free for the number of facts that were left out.
@@ -112,6 +115,11 @@ impl<'a> Output<'a> {
         }
     }
 
+    /// Whether this answers a prompt, as opposed to the start of a session.
+    pub fn has_prompt(&self) -> bool {
+        !self.prompt.is_empty()
+    }
+
     /// Adds a warning about a memory that has not synced. The reason can come from a server.
     pub fn push_warning(&mut self, overdue: &Overdue) {
         let reason = match find_secret(&overdue.reason) {
@@ -143,13 +151,13 @@ impl<'a> Output<'a> {
         if self.changes.is_empty() {
             self.changes.push_str(CHANGES_HEADING);
         }
-        let length = self.changes.chars().count();
+        let length = self.changes.len();
         let line = match change {
             Change::Corrected => format!("- {tag} was corrected\n"),
             Change::Moved => format!("- {tag} was moved to another project\n"),
             Change::Unpinned => format!("- {tag} is no longer pinned\n"),
             Change::Deleted(Some(fact))
-                if length < MAX_QUOTING_CHARS
+                if length < MAX_QUOTING_BYTES
                     && statement(fact).chars().count() <= MAX_DELETED_CHARS =>
             {
                 let text = quote(&with_entity(fact, &statement(fact)));
@@ -157,7 +165,7 @@ impl<'a> Output<'a> {
             }
             Change::Deleted(_) => format!("- {tag} was deleted\n"),
         };
-        let fits = length + line.chars().count() <= MAX_CHANGES_CHARS;
+        let fits = length + line.len() <= MAX_CHANGES_BYTES;
         if fits {
             self.changes.push_str(&line);
         }
@@ -190,14 +198,25 @@ impl<'a> Output<'a> {
 
         let before = self.sections[section as usize].len();
         self.sections[section as usize].push_str(&line);
-        let pinned = self.length_of(Section::Pinned);
-        let extra = pinned + self.marks.iter().sum::<usize>() + self.changes.chars().count();
-        let fits = pinned <= MAX_PINNED_CHARS
-            && self.finish(0).chars().count() + COUNT_CHARS <= extra + MAX_OUTPUT_CHARS;
+        let fits = self.is_within_limits();
         if !fits {
             self.sections[section as usize].truncate(before);
         }
         fits
+    }
+
+    fn is_within_limits(&self) -> bool {
+        let text = self.finish(0);
+        let marks: usize = self.marks.iter().sum();
+        let extra = self.length_of(Section::Pinned) + marks + self.changes.chars().count();
+        // Any line can get a mark.
+        let bytes = text.len() - marks + text.lines().count() * CORRECTED_COPY.len();
+        let pinned = &self.sections[Section::Pinned as usize];
+        let pinned_bytes = pinned.len() - self.marks[Section::Pinned as usize];
+
+        (pinned_bytes <= MAX_PINNED_BYTES || pinned.lines().count() == 1)
+            && text.chars().count() + COUNT_CHARS <= extra + MAX_OUTPUT_CHARS
+            && bytes + COUNT_CHARS <= MAX_TOTAL_BYTES
     }
 
     /// Marks the fact that was just added. The mark does not count toward the limits, so that a

@@ -23,13 +23,15 @@ const MAX_FACTS: usize = 100;
 #[derive(Default)]
 pub struct Selection {
     pub source: Source,
-    /// The state of the space with which the session is up to date once it has `changes`, `pinned`
-    /// and `instructions`. `None` if they were not selected.
+    /// The state of the space with which the session is up to date once it has `changes`, `pinned`,
+    /// `instructions`, and the `facts` that a new session gets. `None` if they were not selected.
     pub state: Option<Hash>,
     pub changes: Vec<(Given, Change)>,
     pub pinned: Vec<SearchResult>,
     pub instructions: Vec<SearchResult>,
     pub facts: Vec<SearchResult>,
+    /// The facts that match the prompt, until they are put before the other `facts`.
+    pub relevant: Vec<SearchResult>,
     /// The number of further facts that apply, but were not read.
     pub unread: usize,
     /// The commands that move the facts of the workspace's former remotes.

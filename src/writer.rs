@@ -1,8 +1,8 @@
 //! The single writer thread that owns the replicas of all spaces, and the reads that bypass it.
 //!
 //! Other threads submit jobs through a [`Writer`] handle. The thread runs queued jobs in order and
-//! makes them durable with a group commit. Reads use the index and the log directly, on the
-//! caller's thread.
+//! makes them durable with a group commit. Most reads use the index and the log directly, on the
+//! caller's thread. `docs/design.md` says which ones wait for the writer.
 //!
 //! Callers, listeners and readers only see a change once it is durable. After a failed commit, the
 //! thread discards the uncommitted changes and reopens the replicas from disk.

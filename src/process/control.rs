@@ -8,9 +8,9 @@
 //! The socket exists from before the store is opened until after it is closed. Both can take
 //! minutes, during which the handshake fails with [`in_transition`], so that others know to wait.
 
-use std::collections::BTreeMap;
+mod connections;
+
 use std::io::{self, Read, Write};
-use std::mem;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::connections::Connections;
 use super::calls::{Call, Reply, dispatch};
 use super::local::{Local, Opener};
 use super::request::{SHORT, decode};
@@ -32,14 +33,10 @@ use crate::writer::{Error, ErrorKind, ErrorReason, ReadMode, Result, lock};
 pub const SOCKET: &str = "control.sock";
 /// The longest message, in bytes.
 const MESSAGE_MAX: u32 = 256 * 1024 * 1024;
-/// The connection limit. Each connection occupies a thread.
-const CONNECTIONS_MAX: usize = 64;
 /// On close, how long to wait for active clients to finish.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a call waits for a server to start its network. It is less than the call's timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-/// A client that has been idle for this long is considered finished.
-const IDLE_THRESHOLD: Duration = Duration::from_millis(50);
 /// The longest that a single call may wait for changes, in milliseconds.
 const WAIT_MAX_MS: u64 = 1000;
 const UNKNOWN_CALL: &str = "the process that has the store open runs an older version of consilience, which does not \
@@ -163,11 +160,7 @@ fn accept(
             thread::sleep(Duration::from_millis(100));
             continue;
         };
-        if !connections.add(number, &stream) {
-            let message = format!(
-                "too many processes are using this store (the limit is {CONNECTIONS_MAX} connections)"
-            );
-            let refused = Error::new(ErrorKind::Busy, message);
+        if let Err(refused) = connections.add(number, &stream) {
             drop(respond(&mut stream, Err(refused)));
             continue;
         }
@@ -180,7 +173,7 @@ fn accept(
             .spawn(environment::inherit(serve))
         {
             tracing::warn!(%error, "cannot spawn a thread to serve another process");
-            lock(&connections.0).remove(&number);
+            connections.remove(number);
         }
     }
 }
@@ -205,16 +198,16 @@ fn serve(mut stream: Stream, number: u64, store: &Weak<Local>, connections: &Con
             break;
         };
 
-        let is_watching = matches!(call, Ok(Call::Changes(..)));
-        if let Ok(Call::Changes(_, _, wait)) = &mut call {
+        let wait = match &mut call {
+            Ok(Call::Changes(_, _, wait)) => Some(wait),
+            _ => None,
+        };
+        let may_wait = connections.begin_call(number, wait.is_some());
+        if let Some(wait) = wait {
             // Cap the wait so that it cannot keep a closing store open. The client polls again.
-            *wait = WAIT_MAX_MS.min(*wait);
+            *wait = if may_wait { WAIT_MAX_MS.min(*wait) } else { 0 };
         }
 
-        connections.change(number, |connection| {
-            connection.idle = None;
-            connection.is_watching = is_watching;
-        });
         let reply = call
             .and_then(|call| dispatch(&local, &mut pull, ReadMode::MayWrite, call))
             .map(Reply::into_bytes);
@@ -222,9 +215,9 @@ fn serve(mut stream: Stream, number: u64, store: &Weak<Local>, connections: &Con
         if respond(&mut stream, reply).is_err() || store.strong_count() == 0 {
             break;
         }
-        connections.change(number, |connection| connection.idle = Some(Instant::now()));
+        connections.end_call(number);
     }
-    lock(&connections.0).remove(&number);
+    connections.remove(number);
 }
 
 /// Waits for a server to connect its store. A command that has just stepped aside for it may be in
@@ -234,80 +227,6 @@ fn wait_for_network(store: &Weak<Local>) {
     let is_starting = |local: Arc<Local>| local.opener == Opener::Server && !local.is_connected();
     while store.upgrade().is_some_and(is_starting) && Instant::now() < deadline {
         thread::sleep(Duration::from_millis(10));
-    }
-}
-
-/// Open connections by number.
-#[derive(Clone, Default)]
-struct Connections(Arc<Mutex<BTreeMap<u64, Connection>>>);
-
-struct Connection {
-    /// When the connection became idle, or `None` while a call is running.
-    idle: Option<Instant>,
-    /// Whether the last call waited for changes. Watchers never finish, so closing ignores them.
-    is_watching: bool,
-    stream: Stream,
-}
-
-impl Connections {
-    /// Registers a connection. At the limit, evicts the connection that has been idle longest.
-    /// Returns `false` if none is idle, or if the stream cannot be cloned.
-    fn add(&self, number: u64, stream: &Stream) -> bool {
-        let mut connections = lock(&self.0);
-        if connections.len() >= CONNECTIONS_MAX {
-            let idle = connections
-                .iter()
-                .filter_map(|(number, connection)| Some((connection.idle?, *number)));
-            let Some((_, longest)) = idle.min() else {
-                return false;
-            };
-            if let Some(Connection { stream, .. }) = connections.remove(&longest) {
-                stream.disconnect();
-            }
-        }
-
-        stream.try_clone().is_ok_and(|stream| {
-            let idle = Some(Instant::now());
-            connections.insert(
-                number,
-                Connection {
-                    idle,
-                    is_watching: false,
-                    stream,
-                },
-            );
-            true
-        })
-    }
-
-    fn change(&self, number: u64, change: impl FnOnce(&mut Connection)) {
-        if let Some(connection) = lock(&self.0).get_mut(&number) {
-            change(connection);
-        }
-    }
-
-    /// Closes the connections that are waiting for a call. If this process is suspended after it
-    /// has handed over the store, their clients would otherwise wait for it until they time out.
-    fn disconnect_idle(&self) {
-        let mut connections = lock(&self.0);
-        for (number, connection) in mem::take(&mut *connections) {
-            if connection.idle.is_some() {
-                connection.stream.disconnect();
-            } else {
-                connections.insert(number, connection);
-            }
-        }
-    }
-
-    /// Whether any client is likely to make another call soon.
-    fn are_in_use(&self) -> bool {
-        let is_in_use = |connection: &Connection| {
-            !connection.is_watching
-                && connection
-                    .idle
-                    .is_none_or(|since| since.elapsed() < IDLE_THRESHOLD)
-        };
-        lock(&self.0).values().any(is_in_use)
     }
 }
 

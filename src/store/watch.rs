@@ -5,6 +5,7 @@
 //! is at least once: resuming from a saved cursor can repeat changes.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::space::Space;
@@ -16,6 +17,8 @@ use crate::writer::{Cursor, ErrorKind, Result};
 
 /// The timeout of a single long poll.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
+/// The pause between two polls of a process that has too many watchers to let this one wait.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A notification of a local or remote change, yielded by [`Watch`].
 #[derive(Clone, PartialEq, Debug)]
@@ -132,6 +135,7 @@ impl Watch {
             }
 
             let timeout = timeout.saturating_sub(start.elapsed()).min(WAIT_MAX);
+            let asked = Instant::now();
             let Changes { patterns, cursor } = self.space.changes(self.cursor, timeout)?;
             let Some(patterns) = patterns else {
                 self.resume_cursor = None;
@@ -141,6 +145,9 @@ impl Watch {
                 continue;
             };
 
+            if patterns.is_empty() {
+                sleep(timeout.min(POLL_INTERVAL).saturating_sub(asked.elapsed()));
+            }
             let timed_out = patterns.is_empty() && timeout.is_zero();
             let mut changes = VecDeque::new();
             for id in patterns {

@@ -13,13 +13,14 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, ErrorKind::InvalidData, ErrorKind::NotFound};
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Writer;
-use super::shared::View;
+use super::shared::{Signal, View};
 use crate::model::{PatternId, SpaceName};
 use crate::replica::{Position, Record, Theirs};
 use crate::storage::Detail;
@@ -125,9 +126,11 @@ impl Writer {
         timeout: Duration,
     ) -> Result<Changes> {
         let deadline = Instant::now() + timeout;
+        let mut signal: Option<Arc<Signal>> = None;
         loop {
-            let is_fast_path = timeout.is_zero() && self.is_fast_path();
-            let commits = if is_fast_path { 0 } else { self.commits()? };
+            if !timeout.is_zero() || !self.is_fast_path() {
+                self.commits()?;
+            }
             let view = self.view_with_own_writes(space)?;
             let changes = self.next_changes(&view, cursor)?;
 
@@ -138,7 +141,10 @@ impl Writer {
             }
 
             if is_at_end {
-                self.wait_for_commit(commits, deadline);
+                match signal.take() {
+                    Some(signal) => signal.wait(deadline),
+                    None => signal = Some(self.shared.watchers.subscribe(space)),
+                }
             }
             cursor = Some(changes.cursor);
         }

@@ -179,6 +179,7 @@ impl WriterThread {
         views.retain(|name, _| live.contains(name) || dropped.owner_of(name).is_none());
 
         if has_changed {
+            self.shared.watchers.wake_all();
             self.shared.spaces_version.fetch_add(1, Ordering::AcqRel);
         }
     }

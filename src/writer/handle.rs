@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Sender, channel, sync_channel};
 use std::sync::{Arc, PoisonError, RwLockReadGuard, Weak};
 use std::thread::{self, JoinHandle};
-use std::time::Instant;
 
 use super::error::{Result, closed};
 use super::shared::{Commit, Identity, Shared, View};
@@ -275,18 +274,6 @@ impl Writer {
     /// The durations of the commits that wrote to the log, or tried to.
     pub fn commit_latencies(&self) -> Latencies {
         lock(&self.shared.commit_latencies).clone()
-    }
-
-    /// Blocks until there have been more than `seen` commits, or until the deadline passes.
-    pub fn wait_for_commit(&self, seen: u64, deadline: Instant) {
-        let timeout = deadline.saturating_duration_since(Instant::now());
-        let commits = lock(&self.shared.commits);
-        let is_unchanged = |count: &mut Option<u64>| count.is_some_and(|count| count <= seen);
-        drop(
-            self.shared
-                .committed
-                .wait_timeout_while(commits, timeout, is_unchanged),
-        );
     }
 
     /// Makes all current and future waits for a commit fail.

@@ -1,9 +1,12 @@
 //! The state that the writer thread publishes to other threads.
 
+mod watchers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Condvar, Mutex, RwLock};
 
+pub use self::watchers::{Signal, Watchers};
 use super::error::Result;
 use super::restrictions::Restrictions;
 use super::system::random;
@@ -92,6 +95,7 @@ pub struct Shared {
     /// exited or is about to.
     pub commits: Mutex<Option<u64>>,
     pub committed: Condvar,
+    pub watchers: Watchers,
     pub is_fast_path: AtomicBool,
     /// While this has clones, an idle writer thread stays on the fast open path.
     pub fast_path_guard: Arc<()>,
@@ -113,5 +117,6 @@ impl Shared {
     pub fn close(&self) {
         *lock(&self.commits) = None;
         self.committed.notify_all();
+        self.watchers.wake_all();
     }
 }

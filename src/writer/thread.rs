@@ -408,7 +408,7 @@ impl WriterThread {
                 replica.versions().is_empty() || name.is_of_removed() && is_blank(replica);
             let applied = self.applied_if_awaited(&name, replica);
             let mut spaces = lock(&self.shared.spaces);
-            let view = spaces.entry(name).or_insert_with(|| {
+            let view = spaces.entry(name.clone()).or_insert_with(|| {
                 self.shared.spaces_version.fetch_add(1, Ordering::AcqRel);
                 View::default()
             });
@@ -437,6 +437,7 @@ impl WriterThread {
                 valid_from,
                 applied,
             };
+            self.shared.watchers.wake(&name);
         }
 
         if let Some(commits) = &mut *lock(&self.shared.commits) {

@@ -20,7 +20,7 @@ use crate::model::Author;
 use crate::storage::{Checkpoint, Disk, FILE_MAX, Files, Index, SledIndex, lock};
 use crate::writer::compaction::state::Compaction;
 use crate::writer::error::Result;
-use crate::writer::shared::{Identity, Shared};
+use crate::writer::shared::{Identity, Shared, Watchers};
 
 /// After this long, the process is treated as long-running and opens the full index, unless it is
 /// only building a search index.
@@ -114,6 +114,7 @@ impl WriterThread {
             confirmed_time: AtomicU64::new(0),
             commits: Mutex::new(Some(0)),
             committed: Condvar::new(),
+            watchers: Watchers::default(),
             is_fast_path: AtomicBool::new(disk.is_fast_path()),
             fast_path_guard: Arc::default(),
             maintenance: Mutex::default(),

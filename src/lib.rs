@@ -218,12 +218,15 @@ pub use feed::{CachedFeed, Feed, FeedSnapshot, Report};
 pub use host::{Host, Tenant};
 pub use keys::SharedKey;
 #[cfg(feature = "net")]
-pub use model::{Channel, SavedSpaces};
+pub use model::{Channel, SavedSpaces, ServerLimits};
 pub use model::{
     Contribution, Digest, EpisodeId, Field, FieldValue, Label, Metadata, Pattern, PatternId,
     Snapshot, SpaceName, Summary, Text, WrittenValue,
 };
 pub use monitor::Monitor;
+#[cfg(feature = "net")]
+#[doc(hidden)]
+pub use net::listening_addresses;
 #[cfg(feature = "net")]
 pub use net::{Config, ConnectionSettings};
 #[doc(hidden)]

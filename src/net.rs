@@ -31,5 +31,6 @@ pub use libp2p::PeerId;
 
 pub use self::api::Config;
 pub use self::connection_settings::ConnectionSettings;
+pub use self::transport::listening_addresses;
 #[cfg(feature = "internals")]
 pub use self::transport::{PROTOCOLS, Version, gossip_message};

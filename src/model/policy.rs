@@ -4,6 +4,7 @@
 //! [`SavedSpaces::allows`]. Tombstones follow their space, and a dropped space has nothing to send.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +17,8 @@ pub const SPACES_MAX: usize = 1024;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Channel {
-    /// The network. The named spaces are `Config::spaces`, which replace the saved choice.
+    /// The network. The named spaces are `Config::spaces`, which replace the saved choice and
+    /// the limits of the last server.
     Peers,
     /// A saved remote. The named spaces are those of the running node, which narrow the choice.
     Remote,
@@ -37,6 +39,52 @@ pub struct SavedSpaces {
     pub added: BTreeSet<SpaceName>,
     /// Kept in the store, but not replicated.
     pub paused: BTreeSet<SpaceName>,
+    /// The limits of the last server that ran the node.
+    #[serde(skip_serializing_if = "ServerLimits::is_empty")]
+    pub limits: ServerLimits,
+}
+
+/// The settings with which `consilience serve` or a `Host` has last limited a store's node. Other
+/// programs inherit each of them that their own `Config` leaves open.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ServerLimits {
+    /// Narrows [`SavedSpaces::chosen`] for [`Channel::Peers`]. `None` stands for all spaces.
+    pub spaces: Option<Vec<SpaceName>>,
+    /// The addresses to listen on. Empty for all interfaces.
+    pub listen: Vec<String>,
+    /// Whether discovery on the local network is turned off.
+    pub no_mdns: bool,
+}
+
+impl ServerLimits {
+    /// Returns whether nothing is limited.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// Lists the limits in words.
+impl fmt::Display for ServerLimits {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut parts = Vec::new();
+        match self.spaces.as_deref() {
+            None => {}
+            Some([]) => parts.push("only added spaces".into()),
+            Some(spaces) => {
+                let names: Vec<_> = spaces.iter().map(SpaceName::as_str).collect();
+                parts.push(format!("only the spaces {}", names.join(", ")));
+            }
+        }
+        if !self.listen.is_empty() {
+            parts.push(format!("listening on {}", self.listen.join(", ")));
+        }
+        if self.no_mdns {
+            parts.push("no mDNS".into());
+        }
+        f.write_str(&parts.join("; "))
+    }
 }
 
 impl SavedSpaces {
@@ -48,7 +96,9 @@ impl SavedSpaces {
 
     /// Returns whether [`SavedSpaces::allows`] holds for every space that is not local.
     pub fn allows_all(&self, channel: Channel, named: Option<&[SpaceName]>) -> bool {
-        let is_limited = named.is_some() || self.chosen.is_some();
+        let is_limited = named.is_some()
+            || self.chosen.is_some()
+            || channel == Channel::Peers && self.limits.spaces.is_some();
         !is_limited
             && self
                 .paused
@@ -72,8 +122,11 @@ impl SavedSpaces {
         let chosen = self.chosen.as_deref();
         let is_added = self.added.contains(space);
         let is_paused = self.paused.contains(space);
+        let inherited = self.limits.spaces.as_deref().filter(|_| named.is_none());
         match channel {
-            Channel::Peers => !is_paused && (is_added || is_in(named.or(chosen))),
+            Channel::Peers => {
+                !is_paused && (is_added || is_in(named.or(chosen)) && is_in(inherited))
+            }
             Channel::Remote => !is_paused && (is_added || is_in(chosen)) && is_in(named),
             Channel::Exchange if named.is_some() => is_in(named),
             Channel::Exchange => is_added || is_in(chosen),

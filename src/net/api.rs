@@ -12,13 +12,13 @@ use super::proto::wire::{NAME_MAX, check_zone};
 use super::settings::{Settings, parse_addresses, parse_peer_address, parse_peer_with_port};
 use super::transport::DEFAULT_PORT;
 use crate::keys::{KeyFileUse, Keyring, NETWORK_KEY};
-use crate::model::{SavedSpaces, SpaceName};
+use crate::model::{SavedSpaces, ServerLimits, SpaceName};
 use crate::process::{Capability, Joined, NetworkCall, PreparedNetwork};
 use crate::store::{Cluster, Ticket};
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
 /// The network settings of a node. By default, it listens on all interfaces, replicates all spaces,
-/// and does not use mDNS.
+/// and does not use mDNS. The [limits of the last server](ServerLimits) narrow these defaults.
 ///
 /// ```
 /// # let folder = tempfile::tempdir().unwrap();
@@ -60,11 +60,46 @@ enum Start {
     ForCommand,
     WhenNeeded,
     FromSettings,
+    AsServer,
+    /// Like `AsServer`, after the store was handed over and opened again.
+    AsServerAgain,
 }
 
 impl Start {
     fn is_immediate(self) -> bool {
-        matches!(self, Self::Now | Self::ForCommand)
+        matches!(self, Self::Now | Self::ForCommand | Self::AsServer)
+    }
+
+    fn settings(self, config: &Config, zone: Option<String>) -> Result<Settings> {
+        let names = |names: &[String]| names.iter().map(|name| SpaceName::new(name)).collect();
+        let peers = config.peers.iter().map(|peer| parse_peer_with_port(peer));
+        let mut settings = Settings {
+            name: config.name.clone(),
+            listen: parse_addresses(&config.listen)?,
+            peers: peers.collect::<Result<_>>()?,
+            keeps_saved_peers: matches!(
+                self,
+                Self::WhenNeeded | Self::ForCommand | Self::AsServerAgain
+            ),
+            mdns: config.mdns,
+            spaces: config.spaces.as_deref().map(names).transpose()?,
+            no_gossip: config.no_gossip,
+            zone,
+            is_offline: false,
+            limits: None,
+        };
+        if matches!(
+            self,
+            Self::AsServer | Self::AsServerAgain | Self::FromSettings
+        ) {
+            settings.limits = Some(ServerLimits {
+                spaces: settings.spaces.clone(),
+                listen: config.listen.clone(),
+                // `ConnectionSettings` offer no choice.
+                no_mdns: !config.mdns && self != Self::FromSettings,
+            });
+        }
+        Ok(settings)
     }
 }
 
@@ -77,6 +112,27 @@ impl Cluster<'_> {
     /// open.
     pub fn connect(&self, config: Config) -> Result<()> {
         self.start_network(config, None, Start::Now)
+    }
+
+    /// Like [`Cluster::connect`], but replaces the [`ServerLimits`] instead of inheriting them.
+    #[doc(hidden)]
+    pub fn connect_as_server(&self, config: Config) -> Result<()> {
+        self.start_network(config, None, Start::AsServer)
+    }
+
+    /// Saves the limits of a store that has never been connected. Leaves any other store alone.
+    #[doc(hidden)]
+    pub fn set_first_limits(&self, limits: impl FnOnce() -> Result<ServerLimits>) -> Result<()> {
+        let files = self.files();
+        match files.keyring.directory() {
+            Some(directory) if !directory.join(NETWORK_KEY).exists() => {
+                files.save_spaces(&SavedSpaces {
+                    limits: limits()?,
+                    ..files.read_spaces()?
+                })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Like [`Cluster::connect`], for a command that runs while the store's server is stopped. The
@@ -159,24 +215,12 @@ impl Cluster<'_> {
             let usage = match start {
                 Start::FromSettings if has_peers => KeyFileUse::Read,
                 Start::FromSettings => KeyFileUse::ReadWrite,
-                Start::Now | Start::ForCommand | Start::WhenNeeded => KeyFileUse::Override,
+                _ => KeyFileUse::Override,
             };
             files.set_key_file(path, usage);
         }
 
-        let names = |names: &[String]| names.iter().map(|name| SpaceName::new(name)).collect();
-        let peers = config.peers.iter().map(|peer| parse_peer_with_port(peer));
-        let mut settings = Settings {
-            name: config.name.clone(),
-            listen: parse_addresses(&config.listen)?,
-            peers: peers.collect::<Result<_>>()?,
-            keeps_saved_peers: matches!(start, Start::WhenNeeded | Start::ForCommand),
-            mdns: config.mdns,
-            spaces: config.spaces.as_deref().map(names).transpose()?,
-            no_gossip: config.no_gossip,
-            zone: zone.clone(),
-            is_offline: false,
-        };
+        let mut settings = start.settings(&config, zone.clone())?;
         let network = local()?.network();
         if let Some(network) = network {
             if start.is_immediate() {
@@ -202,7 +246,9 @@ impl Cluster<'_> {
         }
 
         // A node that is limited to some spaces does not replicate the names.
-        if matches!(start, Start::Now | Start::FromSettings) && config.spaces.is_none() {
+        if matches!(start, Start::Now | Start::AsServer | Start::FromSettings)
+            && config.spaces.is_none()
+        {
             self.record_name(&config.name);
         }
 
@@ -227,6 +273,7 @@ impl Cluster<'_> {
         // Reconnect if this process hands the store over and later reopens it.
         let start = match start {
             Start::Now | Start::ForCommand => Start::WhenNeeded,
+            Start::AsServer => Start::AsServerAgain,
             other => other,
         };
         self.store.after_hand_over(move |store| {

@@ -24,10 +24,12 @@ use super::proto::{
     StoredSpaces, TICK, Ticket,
 };
 use super::request::{Query, Reply, Request};
-use super::settings::Settings;
-use super::transport::{DEFAULT_PORT, Ports, Separation, Transport, unsupported_address};
-use crate::model::ReplicaId;
+use super::settings::{Settings, parse_addresses};
+use super::transport::{
+    DEFAULT_PORT, Ports, Separation, Transport, available, unsupported_address,
+};
 use crate::model::codec::encode_fields;
+use crate::model::{ReplicaId, ServerLimits};
 use crate::process::Local;
 use crate::writer::{Own, Result, Writer};
 
@@ -81,6 +83,23 @@ pub async fn run(
             sleep(SEPARATION_RETRY).await;
         }
     }
+}
+
+/// Replaces the `saved` limits with those of a server, or applies them to any other program.
+fn with_limits(settings: &Settings, saved: &mut ServerLimits) -> Result<Settings> {
+    let mut settings = settings.clone();
+    if let Some(own) = &settings.limits {
+        saved.clone_from(own);
+        return Ok(settings);
+    }
+
+    settings.mdns &= !saved.no_mdns;
+    if settings.listen.is_empty() && !settings.is_offline {
+        let inherited = parse_addresses(&saved.listen)
+            .map_err(|error| error.context("cannot apply the limits of the last server"))?;
+        settings.listen = available(&inherited);
+    }
+    Ok(settings)
 }
 
 /// Why the driver must restart with other ids.
@@ -138,6 +157,8 @@ impl Driver {
         let key = ClusterKey(files.keyring.start()?.bytes);
         let mut saved = files.saved()?;
         files.copy_policy();
+        let settings = &with_limits(settings, &mut saved.spaces.limits)?;
+        let spaces = saved.spaces.clone();
         saved.zone = settings.zone.clone().unwrap_or(saved.zone);
         if settings.is_offline || (settings.peers.is_empty() && !settings.keeps_saved_peers) {
             saved.configured.clear();
@@ -192,6 +213,12 @@ impl Driver {
             .transport
             .listen(settings, ports, &driver.state)
             .await?;
+        // A node must also start on a full disk.
+        if settings.limits.is_some()
+            && let Err(error) = files.save_spaces(&spaces)
+        {
+            tracing::warn!(%error, "cannot save this node's limits for other programs yet");
+        }
         driver.handle_all(inputs);
         driver.publish_first_sync();
         Ok(driver)
@@ -355,6 +382,7 @@ impl Driver {
             Query::Invite(addresses) => encoded(&self.ticket(addresses)?),
             Query::Peers => encoded(&state.peers(now())),
             Query::ConfiguredPeers => encoded(&state.configured_peers(now())),
+            Query::IsAnswering(name) => encoded(&state.is_answering(&name, now())),
             Query::ReplacedPeers => encoded(&state.replaced_peers()),
             Query::StrandedSpaces => encoded(&state.stranded_spaces(now())),
             Query::KeepsLocal(space) => encoded(&state.keeps_local(&space, now())),

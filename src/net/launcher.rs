@@ -94,10 +94,9 @@ impl PreparedNetwork for Launcher {
     }
 
     fn selects(&self, space: &SpaceName) -> Result<bool> {
-        Ok(self
-            .files
-            .read_spaces()?
-            .selects(space, Channel::Peers, self.spaces()))
+        let mut saved = self.files.read_spaces()?;
+        saved.limits = self.settings.limits.clone().unwrap_or(saved.limits);
+        Ok(saved.selects(space, Channel::Peers, self.spaces()))
     }
 
     fn has_peers(&self) -> bool {

@@ -37,6 +37,8 @@ pub enum Query {
     Invite(Vec<Multiaddr>),
     Peers,
     ConfiguredPeers,
+    /// Whether the nodes behind this configured host name are answering.
+    IsAnswering(Multiaddr),
     ReplacedPeers,
     StrandedSpaces,
     KeepsLocal(SpaceName),

@@ -5,7 +5,7 @@
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::mpsc::sync_channel;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use libp2p::Multiaddr;
@@ -14,11 +14,16 @@ use tokio::sync::mpsc::WeakUnboundedSender;
 
 use super::proto::Command;
 use super::proto::links::address::{peer_of, tcp};
-use super::request::{Reply, Request};
+use super::request::{Query, Reply, Request};
+use crate::model::codec::decode;
 
 /// The pause between two lookups of a name. A container's name appears when the container starts,
 /// and the system's resolver does not report a time to live.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
+/// The longest pause while the nodes behind a name are answering. The name can gain more nodes.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the driver is asked whether they still are.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A configured peer with a host name.
 pub struct Host {
@@ -103,6 +108,22 @@ fn run(host: &Host, driver: &WeakUnboundedSender<(Request, Reply)>) {
             let (reply, _) = sync_channel(1);
             let _ = driver.send((Request::Command(command), reply));
         }
+
+        let looked_up = Instant::now();
         thread::sleep(LOOKUP_INTERVAL);
+        while looked_up.elapsed() < REFRESH_INTERVAL && is_answering(host, driver) == Some(true) {
+            thread::sleep(CHECK_INTERVAL);
+        }
     }
+}
+
+/// Returns `None` if the driver has stopped.
+fn is_answering(host: &Host, driver: &WeakUnboundedSender<(Request, Reply)>) -> Option<bool> {
+    let (reply, response) = sync_channel(1);
+    let query = Query::IsAnswering(host.configured.clone());
+    driver
+        .upgrade()?
+        .send((Request::Query(query), reply))
+        .ok()?;
+    decode(&response.recv().ok()?.ok()?).ok()
 }

@@ -8,7 +8,7 @@ use libp2p::multiaddr::Protocol;
 use super::error::invalid;
 use super::proto::links::address::{is_dialable, tcp};
 use super::resolver::Host;
-use crate::model::SpaceName;
+use crate::model::{ServerLimits, SpaceName};
 use crate::writer::Result;
 
 /// See the fields of [`Config`](crate::Config).
@@ -31,6 +31,8 @@ pub struct Settings {
     pub zone: Option<String>,
     /// Whether the node neither listens nor dials `peers`, because it has left its cluster.
     pub is_offline: bool,
+    /// The limits that a server saves for other programs. `None` inherits the saved ones.
+    pub limits: Option<ServerLimits>,
 }
 
 /// Parses an entry of [`ConnectionSettings::peers`](crate::ConnectionSettings::peers).

@@ -48,7 +48,7 @@ use self::gossip::Gossip;
 pub use self::gossip::message as gossip_message;
 use self::links::Links;
 use self::listen::LocalAddresses;
-pub use self::listen::{DEFAULT_PORT, Ports, unsupported_address};
+pub use self::listen::{DEFAULT_PORT, Ports, available, listening_addresses, unsupported_address};
 use self::meter::Meter;
 use self::outbound::Work;
 use self::swarm::{Behaviour, BehaviourEvent};

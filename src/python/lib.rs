@@ -40,6 +40,6 @@ mod _native {
         placement::Placement,
         run_command,
         space::{Feed, Report, Space},
-        store::{Peer, Store, in_memory, open, opened_folders},
+        store::{Peer, Store, in_memory, listening_addresses, open, opened_folders},
     };
 }

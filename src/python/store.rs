@@ -91,6 +91,15 @@ pub fn opened_folders() -> Vec<PathBuf> {
     lock(&FOLDERS).iter().cloned().collect()
 }
 
+/// Returns each IP address and port on which a store of this process listens.
+#[pyfunction]
+pub fn listening_addresses() -> Vec<(String, u16)> {
+    let addresses = consilience::listening_addresses().into_iter();
+    addresses
+        .map(|address| (address.ip().to_string(), address.port()))
+        .collect()
+}
+
 /// Creates an empty in-memory store. Its contents are lost when it is closed.
 #[pyfunction]
 pub fn in_memory() -> PyResult<Store> {

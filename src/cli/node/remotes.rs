@@ -117,7 +117,7 @@ pub fn explain_erasure(store: &Store, directory: &Path, cli: &Cli) {
 }
 
 /// A list that cannot be read must not fail a write. `status` and `sync` report it.
-fn links(store: &Store, directory: &Path) -> Vec<Link> {
+pub fn links(store: &Store, directory: &Path) -> Vec<Link> {
     Remotes::of_store(store, directory, None)
         .links()
         .unwrap_or_default()

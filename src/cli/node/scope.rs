@@ -1,6 +1,8 @@
 //! Which spaces other nodes receive from a store, described for the user before they are shared.
 
-use consilience::{Channel, ErrorKind, ErrorReason, SavedSpaces, SpaceName, SpaceStatus, Store};
+use consilience::{
+    Channel, Claim, ErrorKind, ErrorReason, SavedSpaces, SpaceName, SpaceStatus, Store,
+};
 use consilience_memory::sharing::{describe_spaces, describe_upload};
 use consilience_memory::support::store::describe_erasures;
 use consilience_memory::support::text::quoted;
@@ -146,6 +148,9 @@ impl Filter {
 /// Whether the spaces of the running node are just those that the store has saved.
 fn is_saved_choice(running: &[SpaceName], store: &Store) -> Result<bool> {
     let saved = saved_spaces(store)?;
+    if saved.limits.spaces.is_some() {
+        return Ok(false);
+    }
     let is_running = |space: &SpaceName| {
         running.contains(space) || !saved.includes(space) || is_dropped(store, space.as_str())
     };
@@ -164,6 +169,42 @@ pub fn saved_spaces(store: &Store) -> Result<SavedSpaces> {
             Ok(SavedSpaces::default())
         }
         _ => Ok(store.cluster().saved_spaces()?),
+    }
+}
+
+/// Returns the arguments that start a server with the saved limits. A plain `serve` lifts them.
+pub fn serve_again(store: &Store) -> String {
+    let limits = store.cluster().saved_spaces().unwrap_or_default().limits;
+    let mut arguments = String::from("serve");
+    if limits.spaces == Some(Vec::new()) {
+        arguments.push_str(" --no-spaces");
+    }
+    for space in limits.spaces.iter().flatten() {
+        arguments.extend([" --replicate ", &quoted(space.as_str())]);
+    }
+    for address in &limits.listen {
+        arguments.extend([" --listen ", &quoted(address)]);
+    }
+    if limits.no_mdns {
+        arguments.push_str(" --no-mdns");
+    }
+    arguments
+}
+
+/// Names the limits that the node has inherited from a server that is no longer running.
+pub fn report_inherited_limits(store: &Store, cli: &Cli) {
+    if matches!(cli.store(), Ok(directory) if Claim::of_store(directory).is_held_by_other()) {
+        return;
+    }
+    match store.cluster().saved_spaces() {
+        Ok(saved) if saved.limits.is_empty() => {}
+        Ok(SavedSpaces { limits, .. }) => {
+            let serve = cli.hint("serve");
+            say!(
+                "the limits of the last server still apply to peers: {limits}. A plain `{serve}` lifts them"
+            );
+        }
+        Err(error) => say!("cannot read this node's limits, so it shares nothing: {error}"),
     }
 }
 
@@ -186,7 +227,7 @@ pub struct Scope {
     pub shared: Vec<SpaceStatus>,
     /// The spaces that stay on this node only while the filter is in use.
     pub withheld: Vec<SpaceStatus>,
-    /// The spaces that stay on this node because `join` has not chosen them.
+    /// The spaces that stay on this node because `join` or the last server has left them out.
     pub not_chosen: Vec<SpaceStatus>,
     /// The spaces that stay on this node until they are added again.
     pub paused: Vec<SpaceStatus>,
@@ -277,9 +318,8 @@ impl Scope {
         }
         if !self.withheld.is_empty() {
             say!(
-                "warning: not shared for now: {}. Only `join` saves --space, --replicate and \
-                 --no-spaces: an assistant, or any command that syncs without them, shares these \
-                 spaces",
+                "warning: not shared for now: {}. The running program has not saved its limits, \
+                 so an assistant, or any command that syncs after it, shares these spaces",
                 describe_spaces(&self.withheld)
             );
         }

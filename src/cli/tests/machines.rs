@@ -342,6 +342,29 @@ fn status_names_the_cause_if_large_packets_are_dropped() {
 
 #[test]
 #[ignore = "needs root and iproute2"]
+fn both_ends_name_the_cause_if_large_packets_are_dropped_both_ways() {
+    let (networks, mut machines) = machines(2);
+    for machine in &machines {
+        networks.add_tunnel(&machine.host, 1400);
+    }
+    let lines: Vec<_> = (0..2000)
+        .map(|n| format!(r#"{{"pattern": "p{n}", "episodes": ["e{n}"]}}"#))
+        .collect();
+    fs::write(machines[0].folder.path().join("patterns"), lines.join("\n")).unwrap();
+    machines[0].run("consilience --store memories load --as-observations patterns");
+    connect(&mut machines, SERVE);
+    for machine in &machines {
+        until("the cause is reported", || {
+            machine
+                .output("consilience --store memories peers")
+                .1
+                .contains("MTU")
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs root and iproute2"]
 fn a_cluster_outlives_the_machine_that_created_it() {
     let (networks, mut machines) = machines(3);
     join(&mut machines, SERVE_WITHOUT_MDNS);

@@ -12,6 +12,8 @@ mod erase;
 mod file_sync;
 mod files;
 mod formats;
+#[cfg(unix)]
+mod limits;
 pub mod processes;
 #[cfg(target_os = "linux")]
 mod samples;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
 
-use libp2p::PeerId;
+use libp2p::{Multiaddr, PeerId};
 
 use self::commands::Commands;
 use super::context::Context;
@@ -157,6 +157,14 @@ impl State {
     /// The state of each peer in the configuration.
     pub fn configured_peers(&self, now: Now) -> Vec<ConfiguredPeer> {
         self.node.dialer.configured.list(&self.node.cluster, now)
+    }
+
+    /// Whether the nodes behind a configured host name are answering, and so have not moved.
+    pub fn is_answering(&self, name: &Multiaddr, now: Now) -> bool {
+        self.node
+            .dialer
+            .configured
+            .is_answering(name, &self.node.cluster, now)
     }
 
     /// The nodes that were forgotten because another one has taken their place.

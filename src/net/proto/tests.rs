@@ -41,6 +41,10 @@ impl Test {
     }
 
     fn with_spaces(stored_spaces: StoredSpaces) -> Self {
+        Self::start(stored_spaces, Vec::new())
+    }
+
+    fn start(stored_spaces: StoredSpaces, entry_points: Vec<Multiaddr>) -> Self {
         let now = Now {
             instant: Instant::now(),
             wall: SystemTime::now(),
@@ -50,7 +54,7 @@ impl Test {
             replica: ReplicaId(1),
             name: String::new(),
             key: OWN_KEY,
-            entry_points: Vec::new(),
+            entry_points,
             space_filter: None,
             stored_spaces,
             saved: Saved::default(),
@@ -426,6 +430,25 @@ fn a_link_that_keeps_delivering_ends_the_hint_about_the_mtu() {
 }
 
 #[test]
+fn only_progress_in_long_messages_keeps_links_from_pointing_to_the_mtu() {
+    for (received, is_blamed) in [(5_000, true), (500_000, false)] {
+        let mut test = Test::with_events(0);
+        let peer = PeerId::random();
+        for missing in [2002, 2000] {
+            test.link(peer, OWN_KEY, missing);
+            test.handle(Input::Traffic {
+                peer,
+                connection: CONNECTION,
+                total: Traffic { sent: 0, received },
+            });
+            test.wait(Duration::from_secs(25));
+            test.close(peer);
+        }
+        assert_eq!(test.blames_the_mtu(peer), is_blamed);
+    }
+}
+
+#[test]
 fn links_that_never_get_as_far_as_a_comparison_point_to_the_mtu() {
     let mut test = Test::with_events(0);
     let peer = PeerId::random();
@@ -460,4 +483,19 @@ fn a_barrier_does_not_repeat_a_slow_pull() {
 
     test.wait(5 * TICK);
     assert!(!test.end_pull(peer).iter().any(is_pull));
+}
+
+#[test]
+fn a_name_needs_lookups_until_its_peer_connects_and_after_one_missed_ping() {
+    let name: Multiaddr = "/dns/nas/tcp/4747".parse().unwrap();
+    let mut test = Test::start(StoredSpaces::default(), vec![name.clone()]);
+    let resolved = Command::SetAddresses(name.clone(), Ok(vec![address()]));
+    test.handle(Input::Command(CallId(0), resolved));
+    assert!(!test.state.is_answering(&name, test.now));
+
+    test.link(PeerId::random(), OWN_KEY, 0);
+    for (seconds, is_answering) in [(7, true), (2, false)] {
+        test.wait(Duration::from_secs(seconds));
+        assert_eq!(test.state.is_answering(&name, test.now), is_answering);
+    }
 }

@@ -1,7 +1,8 @@
 //! Chooses where this node listens, and which of its addresses it announces.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
+use std::sync::{Arc, Mutex, Weak};
 use std::{io, mem};
 
 use libp2p::multiaddr::Protocol;
@@ -12,7 +13,7 @@ use crate::net::error::{invalid, root_cause};
 use crate::net::proto::Input;
 use crate::net::proto::links::address::{alternate_families, ip_and_port, is_local, remember, tcp};
 use crate::platform::interface_ips;
-use crate::writer::{Error, ErrorKind, Result};
+use crate::writer::{Error, ErrorKind, Result, lock};
 
 /// The port that an ordinary store tries first.
 pub const DEFAULT_PORT: u16 = 4747;
@@ -24,6 +25,16 @@ const WILDCARDS: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::UNSPECIFIED),
     IpAddr::V6(Ipv6Addr::UNSPECIFIED),
 ];
+
+/// The listeners of each node in this process.
+static LISTENERS: Mutex<Vec<Weak<[SocketAddr]>>> = Mutex::new(Vec::new());
+
+/// Returns the addresses on which the nodes of this process listen. A wildcard is replaced by the
+/// addresses of the interfaces. The child of a fork must close those sockets.
+pub fn listening_addresses() -> Vec<SocketAddr> {
+    let nodes: Vec<_> = lock(&LISTENERS).iter().filter_map(Weak::upgrade).collect();
+    nodes.concat()
+}
 
 /// The ports that a node prefers where its configuration leaves the choice open.
 #[derive(Clone, Copy)]
@@ -40,6 +51,8 @@ pub struct LocalAddresses {
     /// The addresses at which peers have seen this node, such as that of a NAT router.
     observed: Vec<Multiaddr>,
     announced: Vec<Multiaddr>,
+    /// Keeps this node's entry in [`LISTENERS`] alive.
+    registered: Arc<[SocketAddr]>,
 }
 
 impl LocalAddresses {
@@ -82,6 +95,7 @@ impl LocalAddresses {
     pub fn announce(&mut self, swarm: &mut Swarm<Behaviour>) -> Input {
         let announced = self.best(swarm);
         let listeners: Vec<_> = swarm.listeners().cloned().collect();
+        self.register(&listeners);
         let mut marked = announced.clone();
         for address in marked
             .iter_mut()
@@ -104,6 +118,17 @@ impl LocalAddresses {
             all: self.all(swarm),
             announced,
         }
+    }
+
+    fn register(&mut self, listeners: &[Multiaddr]) {
+        let mut nodes = lock(&LISTENERS);
+        self.registered = listeners
+            .iter()
+            .filter_map(ip_and_port)
+            .map(SocketAddr::from)
+            .collect();
+        nodes.retain(|node| node.strong_count() > 0);
+        nodes.push(Arc::downgrade(&self.registered));
     }
 }
 
@@ -170,6 +195,23 @@ fn listen_addresses(configured: &[Multiaddr], ports: Ports) -> Result<Vec<Multia
     let is_usable = |ip: &IpAddr| ip.is_ipv4() || (port != 0 && is_free(*ip, port));
     let ips = WILDCARDS.into_iter().filter(is_usable);
     Ok(ips.map(|ip| tcp(ip, port)).collect())
+}
+
+/// Returns where a node can listen within the addresses of a server that is not running. A port may
+/// have been taken since, and an interface may be down. The node can still dial its peers.
+pub fn available(inherited: &[Multiaddr]) -> Vec<Multiaddr> {
+    let mut addresses = Vec::new();
+    for (ip, port) in inherited.iter().filter_map(ip_and_port) {
+        let port = [port, 0].into_iter().find(|port| is_free(ip, *port));
+        addresses.extend(port.map(|port| tcp(ip, port)));
+    }
+    if addresses.is_empty() && !inherited.is_empty() {
+        tracing::warn!(
+            "cannot listen on {inherited:?} like the last server, so only loopback is used"
+        );
+        addresses.push(tcp(Ipv4Addr::LOCALHOST.into(), 0));
+    }
+    addresses
 }
 
 /// Checks a configured address, and replaces port 0 with `saved_port` if that is free.

@@ -5,17 +5,28 @@ import socket
 import stat
 import sys
 
-from ._native import opened_folders
+from ._native import listening_addresses, opened_folders
+
+# The local addresses of the nodes' TCP sockets, as of the last fork.
+_ports: set[object] = set()
+
+
+def _note_ports() -> None:
+    """Run in the parent, because a thread that the child lacks may hold the lock of the list."""
+    global _ports
+    addresses = listening_addresses()
+    wildcards = [("::" if ":" in ip else "0.0.0.0", port) for ip, port in addresses]
+    _ports = {*addresses, *wildcards}
 
 
 def _close_inherited() -> None:
-    """Close the lock files and control sockets of open stores that the child inherited.
+    """Close the lock files and sockets of open stores that the child inherited.
 
-    Otherwise the stores would stay locked after the parent exits, and the parent's clients would
-    keep waiting for a response.
+    Otherwise the stores would stay locked after the parent exits, their ports would stay in use,
+    and the parent's clients would keep waiting for a response.
     """
     folders = opened_folders()
-    if not folders:
+    if not folders and not _ports:
         return
     folders += [shared for folder in folders for shared in folder.glob("shared/*/")]
     locks = set()
@@ -27,7 +38,7 @@ def _close_inherited() -> None:
             except OSError:
                 continue
             locks.add((info.st_dev, info.st_ino))
-    sockets = {str(folder / "control.sock") for folder in folders}
+    sockets = _ports | {str(folder / "control.sock") for folder in folders}
     for entry in os.listdir("/dev/fd"):
         fd = int(entry)
         try:
@@ -49,10 +60,13 @@ def _address(fd: int) -> object:
     finally:
         socket.setdefaulttimeout(timeout)
     try:
-        return inherited.getsockname()
+        if inherited.type != socket.SOCK_STREAM:
+            return None
+        address: object = inherited.getsockname()
+        return address[:2] if isinstance(address, tuple) else address
     finally:
         inherited.detach()
 
 
 if sys.platform != "win32":
-    os.register_at_fork(after_in_child=_close_inherited)
+    os.register_at_fork(before=_note_ports, after_in_child=_close_inherited)

@@ -58,7 +58,9 @@ pub fn log_upload(store: &Store, ticket: &Ticket, memories: &[String]) -> Result
         return Ok(());
     }
 
-    let saved = cluster.saved_spaces()?;
+    let mut saved = cluster.saved_spaces()?;
+    // The limits of a server do not apply to a remote.
+    saved.limits.spaces = None;
     // Without an answer, the warning names too much rather than too little.
     let named = cluster.space_filter().unwrap_or_default();
     let mut spaces = store.status_without_roots()?.spaces;

@@ -134,6 +134,27 @@ def test_a_fork_leaves_sockets_blocking(tmp_path: Path) -> None:
     assert "blocking: True" in run(code, tmp_path)
 
 
+@pytest.mark.parametrize("ip", ["127.0.0.1", "0.0.0.0"])
+def test_a_forked_child_releases_only_the_ports_of_nodes(tmp_path: Path, ip: str) -> None:
+    code = f"""if True:
+        import os, socket, sys, consilience
+        own = socket.create_server(("127.0.0.1", 0))
+        store = consilience.open(sys.argv[1], connect=False)
+        store.connect(listen=["/ip4/{ip}/tcp/0"], mdns=False)
+        port = consilience._native.listening_addresses()[0][1]
+        parent, child = socket.socketpair()
+        if os.fork() == 0:
+            parent.close()
+            child.send(own.getsockname()[0].encode())
+            os._exit(len(child.recv(1)))
+        child.close()
+        print(parent.recv(100).decode())
+        store.close()
+        socket.create_server(("{ip}", port)).close()
+    """
+    assert run(code, tmp_path, PYTHONWARNINGS="ignore") == "127.0.0.1\n"
+
+
 def test_a_forked_child_neither_closes_nor_reuses_inherited_handles(tmp_path: Path) -> None:
     code = """if True:
         import os, sys, consilience

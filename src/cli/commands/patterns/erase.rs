@@ -18,7 +18,7 @@ use super::ids::{self, WholeBelief};
 use super::shared_matches;
 use crate::failure::{Code, Result, ensure, require};
 use crate::node::remotes;
-use crate::node::scope::narrowed_spaces;
+use crate::node::scope::{narrowed_spaces, serve_again};
 use crate::options::Cli;
 use crate::stores::client_memories::personal_store;
 use crate::stores::source::{is_dropped, open, space};
@@ -300,7 +300,8 @@ pub fn report_erasure(
         say!("{message}");
     }
     if !store.is_attached() && erased.nodes.iter().any(|node| !node.is_done) {
-        say!("run `consilience serve` now, so that the other nodes erase it too");
+        let serve = serve_again(store);
+        say!("run `consilience {serve}` now, so that the other nodes erase it too");
     }
     ensure(erased.is_complete(), "")
 }

@@ -12,7 +12,9 @@ use serde_json::json;
 
 use crate::commands::team;
 use crate::failure::{Code, Failure, Result, ensure, require};
-use crate::node::scope::{Filter, Scope, Selection, saved_spaces};
+use crate::node::scope::{
+    Filter, Scope, Selection, report_inherited_limits, saved_spaces, serve_again,
+};
 use crate::node::{home, remotes, ticket};
 use crate::options::{Cli, ClusterKey};
 use crate::stores::shared;
@@ -61,6 +63,7 @@ pub fn invite(
 
     say!("the ticket contains the cluster key: treat it like a password");
     describe_ticket(&store, filter, &scope)?;
+    report_inherited_limits(&store, cli);
     let serve = selection.serve_arguments(cli);
     if !matches!(filter, Filter::Only(_)) {
         let reason =
@@ -81,6 +84,11 @@ pub fn invite(
         ticket::warn_about_reach(&store, cli.store()?)?;
     }
     if !store.is_attached() && ticket.remote().is_none() {
+        let serve = if matches!(requested, Filter::All) {
+            serve_again(&store)
+        } else {
+            serve
+        };
         say!(
             "run `{}` now, so that other machines can join",
             cli.hint(&serve)
@@ -258,7 +266,8 @@ pub fn revoke(peers: Vec<String>, cli: &Cli) -> Result<()> {
     print_membership(&store, cli)?;
 
     if !store.is_attached() {
-        say!("run `consilience serve` now, so that the other nodes refuse them too");
+        let serve = cli.hint(&serve_again(&store));
+        say!("run `{serve}` now, so that the other nodes refuse them too");
     }
     let why = "anyone with the cluster key can rejoin under a new peer id";
     let hint = "rotate the key with `consilience invite --rotate`";

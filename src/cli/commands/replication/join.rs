@@ -12,7 +12,9 @@ use serde_json::json;
 use super::cluster::{explain_former_remotes, refuse_for_shared_memory};
 use crate::commands::team;
 use crate::failure::{Code, Failure, Result, require};
-use crate::node::scope::{Filter, Scope, Selection, saved_spaces};
+use crate::node::scope::{
+    Filter, Scope, Selection, report_inherited_limits, saved_spaces, serve_again,
+};
 use crate::node::{home, remotes};
 use crate::options::{Cli, ClusterKey};
 use crate::stores::source::{open, open_or_create};
@@ -61,7 +63,10 @@ pub fn describe_upload(ticket: &Ticket, cli: &Cli) -> Result<Option<String>> {
             .map(team::machines::describe));
     }
     let store = home.store();
-    Ok(Scope::new(store, &Filter::All, &saved_spaces(store)?)?.describe_upload())
+    let mut saved = saved_spaces(store)?;
+    // The saved limits do not apply to a remote, so name too much rather than too little.
+    saved.limits.spaces = None;
+    Ok(Scope::new(store, &Filter::All, &saved)?.describe_upload())
 }
 
 /// Runs `consilience join`: lists what the store will upload, asks for confirmation, and joins.
@@ -90,6 +95,7 @@ pub fn confirm_and_join(options: Join, cli: &Cli) -> Result<()> {
     }
     remotes::confirm_ticket(&ticket, options.yes, cli)?;
     let store = open_or_create(cli)?;
+    report_inherited_limits(&store, cli);
 
     let running = Filter::of_running_node(&store)?.unwrap_or(Filter::All);
     let mut saved = saved_spaces(&store)?;
@@ -108,6 +114,11 @@ pub fn confirm_and_join(options: Join, cli: &Cli) -> Result<()> {
         }
     }
 
+    let has_remote = ticket.remote().is_some() || !remotes::links(&store, cli.store()?).is_empty();
+    if has_remote && matches!(running, Filter::All) {
+        // This command also syncs with the remotes, to which the saved limits do not apply.
+        saved.limits.spaces = None;
+    }
     let confirm = || Scope::new(&store, &running, &saved)?.confirm_upload(options.yes);
     let joined = home::with_key(&store, options.key, cli)?.join(&ticket, &settings, confirm)?;
     print_joined(&store, &ticket, &joined, cli)
@@ -186,7 +197,8 @@ fn print_joined(store: &Store, ticket: &Ticket, joined: &JoinedCluster, cli: &Cl
         cli.block(fields, &row)?;
     }
 
-    let (sync, serve) = (cli.hint("sync"), cli.hint("serve"));
+    let sync = cli.hint("sync");
+    let serve = cli.hint(&serve_again(store));
     if joined.remotes.iter().any(|report| report.result.is_err()) {
         say!("joined, but the initial sync is incomplete. Fix the problem above, and run `{sync}`");
     } else if issuer.is_none() && joined.remotes.is_empty() {

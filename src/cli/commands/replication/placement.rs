@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use consilience::{
-    Config, Error, ErrorKind, ErrorReason, PlacementState, SpaceName, SpacePlacement, SpaceStatus,
-    Store,
+    Config, Error, ErrorKind, ErrorReason, PlacementState, SavedSpaces, SpaceName, SpacePlacement,
+    SpaceStatus, Store,
 };
 use consilience_memory::sharing::{SharedMemory, describe_spaces};
 use consilience_memory::support::system::host_name;
@@ -17,7 +17,7 @@ use itertools::Itertools;
 use serde_json::json;
 
 use crate::failure::{Code, Failure, Result, ensure, require};
-use crate::node::scope::replicated_names;
+use crate::node::scope::{replicated_names, serve_again};
 use crate::options::Cli;
 use crate::stores::source::{is_dropped, open};
 use crate::ui::output::progress;
@@ -72,11 +72,12 @@ pub enum Action {
 
 pub fn placement(action: Option<Action>, cli: &Cli) -> Result<()> {
     let store = open(cli)?;
+    let is_limited = |saved: &SavedSpaces| saved.chosen.is_some() || saved.limits.spaces.is_some();
     let is_memory_dropped =
         cli.shared_memory().is_some() && is_dropped(&store, SharedMemory::SPACE);
     if matches!(action, Some(Action::Add { .. }))
         && !store.is_attached()
-        && (is_memory_dropped || store.cluster().saved_spaces()?.chosen.is_some())
+        && (is_memory_dropped || is_limited(&store.cluster().saved_spaces()?))
     {
         store.cluster().connect_for_command(Config {
             name: host_name(),
@@ -411,7 +412,7 @@ fn explain_missing_node(error: Error, store: &Store, cli: &Cli) -> Failure {
         return error.into();
     }
 
-    let serve = cli.hint("serve");
+    let serve = cli.hint(&serve_again(store));
     let message = if store.is_attached() {
         "the process that has the store open is not connected to a cluster: connect it with \
          `invite` or `join`. `drop --force` needs no cluster"

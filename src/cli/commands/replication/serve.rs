@@ -10,7 +10,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use consilience::{
-    Config, ErrorKind, ErrorReason, PeerState, PeerStatus, PlacementState, SpaceName, Store,
+    Channel, Config, ErrorKind, ErrorReason, PeerState, PeerStatus, PlacementState, SpaceName,
+    Store,
 };
 use consilience_memory::home::{RunOptions, ServerOptions};
 use consilience_memory::router::open_port;
@@ -326,11 +327,11 @@ impl UnsyncedSpaces {
                 let add = cli.hint("placement add SPACE");
                 say!("the space \"{space}\" is not replicated: {why}. To share it, run `{add}`");
             }
-            if saved.includes(space) {
+            if saved.allows(space, Channel::Remote, None) {
                 let pause = cli.hint("placement pause SPACE");
                 say!(
-                    "warning: an assistant, or any command that syncs without these options, \
-                     shares that space. To prevent that, run `{pause}`"
+                    "warning: once this node stops, `sync` sends that space to any remote, and \
+                     earlier versions share it. To prevent that, run `{pause}`"
                 );
             }
         }

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
+use crate::node::scope::report_inherited_limits;
 use consilience::{
     ConfiguredPeer, ConfiguredState, Decision, ErrorKind, PeerId, PeerState, PeerStatus,
-    PlacementState, SpacePlacement, SpaceStatus, Store,
+    PlacementState, SpaceName, SpacePlacement, SpaceStatus, Status, Store,
 };
 use consilience_memory::remotes::{LinkStatus, Overdue};
 use consilience_memory::sharing::PERSONAL;
@@ -26,113 +27,152 @@ use crate::stores::source::{Source, is_emptied, open, report_local_spaces};
 use crate::ui::output::Stdout;
 use crate::ui::terminal::say;
 
+/// All that `status` shows.
+struct Report {
+    status: Status,
+    /// `None` if no node is running, or it cannot be asked.
+    peers: Option<Vec<PeerStatus>>,
+    has_peers_failed: bool,
+    revoked_id: Option<PeerId>,
+    configured: Vec<ConfiguredPeer>,
+    placements: BTreeMap<SpaceName, SpacePlacement>,
+    links: Vec<LinkStatus>,
+    overdue: Vec<Overdue>,
+    shared: Vec<team::status::Report>,
+}
+
 pub fn status(source: &Source, cli: &Cli) -> Result<()> {
     let store = source.open(cli)?;
-    let mut status = store.status()?;
-    let peers_result = default_if(ErrorKind::NotConnected, store.cluster().peers().map(Some));
-    let peers = default_if_offline(peers_result.clone())?;
-    if let Err(error) = &peers_result {
-        say!("cannot show the peers: {error}");
-    }
-    let revoked_id = if peers.is_some() {
-        own_id_if_revoked(&store)?
-    } else {
-        None
-    };
-
-    let configured = default_if_offline(store.cluster().configured_peers())?;
-    let placements = if peers.is_some() {
-        default_if_offline(store.cluster().placement())?
-    } else {
-        Vec::new()
-    };
-    let placements: BTreeMap<_, _> = placements
-        .iter()
-        .map(|placement| (&placement.space, placement))
-        .collect();
-    let row = |space: &SpaceStatus| space_row(space, placements.get(&space.name).copied(), cli);
-    let (links, overdue) = read_remotes(&store, status.folder.as_deref(), cli);
-    let shared = team::status::read(&store, status.folder.as_deref(), &links, cli);
-
+    let report = Report::read(&store, cli)?;
     if cli.json {
-        let status = json!({
+        return cli.line(&report.to_json(&store, cli)?, "");
+    }
+
+    report.print_spaces(&store, cli)?;
+    report.print_peers(&store, cli)?;
+    report_inherited_limits(&store, cli);
+    team::status::print(&report.shared, cli)?;
+    if !report.shared.is_empty() {
+        // The table already shows a memory that cannot be read.
+        let _ = conflicts::report_shared(&store, &source.select(cli));
+    }
+
+    if !report.links.is_empty() {
+        writeln!(Stdout)?;
+        print_links(&report.links, cli)?;
+    }
+    for overdue in report.overdue {
+        say!("warning: {overdue}");
+    }
+    Ok(())
+}
+
+impl Report {
+    fn read(store: &Store, cli: &Cli) -> Result<Self> {
+        let status = store.status()?;
+        let peers_result = default_if(ErrorKind::NotConnected, store.cluster().peers().map(Some));
+        let peers = default_if_offline(peers_result.clone())?;
+        if let Err(error) = &peers_result {
+            say!("cannot show the peers: {error}");
+        }
+
+        let mut revoked_id = None;
+        let mut placements = BTreeMap::new();
+        if peers.is_some() {
+            revoked_id = own_id_if_revoked(store)?;
+            for placement in default_if_offline(store.cluster().placement())? {
+                placements.insert(placement.space.clone(), placement);
+            }
+        }
+
+        let (links, overdue) = read_remotes(store, status.folder.as_deref(), cli);
+        Ok(Self {
+            configured: default_if_offline(store.cluster().configured_peers())?,
+            shared: team::status::read(store, status.folder.as_deref(), &links, cli),
+            has_peers_failed: peers_result.is_err(),
+            status,
+            peers,
+            revoked_id,
+            placements,
+            links,
+            overdue,
+        })
+    }
+
+    fn to_json(&self, store: &Store, cli: &Cli) -> Result<Value> {
+        let Self { status, shared, .. } = self;
+        let row = |space: &SpaceStatus| space_row(space, self.placements.get(&space.name), cli);
+        Ok(json!({
             "store": status.folder,
             "replica": status.replica,
             "read_only": status.is_read_only,
             "log_bytes": status.log_bytes,
             "write_failure": status.write_failure,
             "damage": store.maintenance().known_damage()?,
-            "connected": peers.is_some(),
-            "revoked": revoked_id.is_some(),
+            "connected": self.peers.is_some(),
+            "revoked": self.revoked_id.is_some(),
+            "limits": store.cluster().saved_spaces().ok().map(|saved| saved.limits),
             "spaces": status.spaces.iter().map(row).collect::<Value>(),
-            "peers": peers.iter().flatten().map(peer_row).collect::<Value>(),
-            "configured_peers": configured.iter().map(configured_row).collect::<Value>(),
+            "peers": self.peers.iter().flatten().map(peer_row).collect::<Value>(),
+            "configured_peers": self.configured.iter().map(configured_row).collect::<Value>(),
             "shared_memories": shared.iter().map(team::status::Report::to_json).collect::<Value>(),
-            "remotes": links.iter().map(link_row).collect::<Value>(),
-            "overdue": overdue.iter().map(overdue_row).collect::<Value>(),
-        });
-        return cli.line(&status, "");
+            "remotes": self.links.iter().map(link_row).collect::<Value>(),
+            "overdue": self.overdue.iter().map(overdue_row).collect::<Value>(),
+        }))
     }
 
-    if let Some(folder) = &status.folder {
-        let access = if status.is_read_only {
-            ", read-only"
-        } else {
-            ""
-        };
-        writeln!(
-            Stdout,
-            "store {}, {}{access}\n",
-            folder.display(),
-            bytes(status.log_bytes)
-        )?;
-    }
-    report_failures(&store, status.write_failure.as_deref())?;
-
-    let is_internal = |space: &SpaceStatus| space.name.feed_target().is_some() && space.lost == 0;
-    status
-        .spaces
-        .retain(|space| !is_emptied(space) && !is_internal(space));
-    // Scripts may select columns by position, so the optional one comes last.
-    let fields = if placements.is_empty() {
-        "space patterns lost root"
-    } else {
-        "space patterns lost root replicas"
-    };
-    cli.rows(fields, status.spaces.iter().map(row))?;
-    report_local_spaces(&store)?;
-    if status.spaces.is_empty() {
-        writeln!(Stdout, "no patterns yet: `consilience observe` adds one")?;
-    }
-
-    match peers {
-        Some(peers) if !peers.is_empty() || configured.iter().any(is_unanswered) => {
-            writeln!(Stdout)?;
-            show_peers(peers, configured, cli)?;
+    fn print_spaces(&self, store: &Store, cli: &Cli) -> Result<()> {
+        let status = &self.status;
+        if let Some(folder) = &status.folder {
+            let access = if status.is_read_only {
+                ", read-only"
+            } else {
+                ""
+            };
+            let size = bytes(status.log_bytes);
+            writeln!(Stdout, "store {}, {size}{access}\n", folder.display())?;
         }
-        // A dump has no directory and cannot be served.
-        _ if status.folder.is_none() || peers_result.is_err() => {}
-        _ if relies_on_remotes(status.folder.as_deref(), &links, cli) => {}
-        _ => writeln!(Stdout, "\n{}", why_no_peers(peers.is_some(), &store))?,
-    }
-    if let Some(id) = revoked_id {
-        let hint = format!("run `consilience admit {id}` on one of them");
-        say!("this node has been revoked, so its peers refuse it: {hint}");
-    }
-    team::status::print(&shared, cli)?;
-    if !shared.is_empty() {
-        // The table already shows a memory that cannot be read.
-        let _ = conflicts::report_shared(&store, &source.select(cli));
+        report_failures(store, status.write_failure.as_deref())?;
+
+        let is_internal =
+            |space: &SpaceStatus| space.name.feed_target().is_some() && space.lost == 0;
+        let mut spaces = status
+            .spaces
+            .iter()
+            .filter(|space| !is_emptied(space) && !is_internal(space));
+        // Scripts may select columns by position, so the optional one comes last.
+        let fields = if self.placements.is_empty() {
+            "space patterns lost root"
+        } else {
+            "space patterns lost root replicas"
+        };
+        let row = |space: &SpaceStatus| space_row(space, self.placements.get(&space.name), cli);
+        cli.rows(fields, spaces.clone().map(row))?;
+        report_local_spaces(store)?;
+        if spaces.next().is_none() {
+            writeln!(Stdout, "no patterns yet: `consilience observe` adds one")?;
+        }
+        Ok(())
     }
 
-    if !links.is_empty() {
-        writeln!(Stdout)?;
-        print_links(&links, cli)?;
+    fn print_peers(&self, store: &Store, cli: &Cli) -> Result<()> {
+        let directory = self.status.folder.as_deref();
+        match &self.peers {
+            Some(peers) if !peers.is_empty() || self.configured.iter().any(is_unanswered) => {
+                writeln!(Stdout)?;
+                show_peers(peers.clone(), self.configured.clone(), cli)?;
+            }
+            // A dump has no directory and cannot be served.
+            _ if directory.is_none() || self.has_peers_failed => {}
+            _ if relies_on_remotes(directory, &self.links, cli) => {}
+            peers => writeln!(Stdout, "\n{}", why_no_peers(peers.is_some(), store))?,
+        }
+        if let Some(id) = &self.revoked_id {
+            let hint = format!("run `consilience admit {id}` on one of them");
+            say!("this node has been revoked, so its peers refuse it: {hint}");
+        }
+        Ok(())
     }
-    for overdue in overdue {
-        say!("warning: {overdue}");
-    }
-    Ok(())
 }
 
 fn report_failures(store: &Store, write_failure: Option<&str>) -> Result<()> {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::node::scope::report_inherited_limits;
 use consilience::PeerStatus;
 use consilience_memory::remotes::Report;
 use serde_json::{Value, json};
@@ -22,6 +23,7 @@ pub fn sync(address: Option<String>, timeout: u64, key: ClusterKey, cli: &Cli) -
 fn with_peer(address: String, timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
     let store = open_or_create(cli)?;
     home::with_key(&store, key, cli)?.connect()?;
+    report_inherited_limits(&store, cli);
     let synced = store
         .cluster()
         .sync_with(address, Duration::from_secs(timeout))?;
@@ -40,6 +42,7 @@ fn with_peer(address: String, timeout: u64, key: ClusterKey, cli: &Cli) -> Resul
 /// Runs `sync` without an address. Fails if a remote does, or if nothing at all was reachable.
 fn with_all(timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
     let home = home::with_key(&open(cli)?, key, cli)?;
+    report_inherited_limits(home.store(), cli);
     let selected = remotes::selected_id(home.memories(), cli)?;
     let synced = home.sync(selected.as_deref(), Duration::from_secs(timeout))?;
     home.close();

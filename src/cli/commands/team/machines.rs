@@ -4,6 +4,7 @@ use consilience_memory::home::Home;
 use consilience_memory::sharing::SharedMemory;
 
 use crate::failure::{Result, ensure};
+use crate::node::scope::serve_again;
 use crate::options::Cli;
 use crate::ui::terminal::{Streams, confirm_if_interactive, say};
 
@@ -39,7 +40,7 @@ pub fn explain_if_not_served(memory: &SharedMemory, home: &Home, cli: &Cli) {
             "the running process does not sync \"{name}\", and may be an older version: restart it"
         );
     } else {
-        let serve = cli.hint_for_store("serve");
+        let serve = cli.hint_for_store(&serve_again(home.store()));
         say!("\"{name}\" syncs only while an assistant or `{serve}` is running, or with `sync`");
     }
 }

@@ -6,7 +6,7 @@ use std::{env, fs};
 
 use super::{Machine, Repository, URL, World};
 use crate::assistants::mcp::client::Client;
-use crate::{location_of, until};
+use crate::{SERVE, Served, location_of, until};
 
 const SSH_URL: &str = "git@git.example.invalid:memory.git";
 
@@ -276,6 +276,27 @@ fn a_dismissed_prompt_returns_only_for_a_sync_that_the_user_runs() {
     assert_eq!((count("logins"), count("prompts")), (2, 1));
     messages(13, laptop.command("sync").env_remove("GIT_ASKPASS"));
     assert_eq!(count("prompts"), 2);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_server_runs_a_token_script_again_after_it_has_failed() {
+    let world = World::new();
+    let laptop = laptop_with_ssh(
+        &world,
+        "echo url=https://git.example.invalid | git credential fill; exit 1",
+    );
+    shell(
+        &laptop,
+        "printf '#!/bin/sh\necho >> ~/runs; exit 1' > token; chmod +x token; : > runs",
+    );
+
+    let mut serve = laptop.command(&SERVE.join(" "));
+    serve.env("GIT_ASKPASS", laptop.home.join("token"));
+    let _server = Served::run(&mut serve, std::process::Stdio::null());
+    until("it has tried twice", || {
+        fs::read(laptop.home.join("runs")).unwrap().len() > 1
+    });
 }
 
 #[test]

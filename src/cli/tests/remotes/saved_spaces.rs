@@ -101,6 +101,8 @@ fn remotes_leave_out_paused_spaces_and_follow_the_options_of_a_running_node() {
     assert_eq!(pushed(), [true, false, false]);
 
     served.kill();
+    laptop.ok("mcp --last-sync");
+    assert_eq!(pushed(), [true, false, false]);
     laptop.ok("sync");
     assert_eq!(pushed(), [true, false, true]);
     assert_eq!(laptop.remotes()[0]["unsent_changes"], 0);

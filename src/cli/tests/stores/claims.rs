@@ -1,10 +1,13 @@
-//! Starts, kills and suspends `serve` and two assistants in a seeded order.
+//! Starts, kills and suspends `serve` and two assistants in a seeded order, beside a peer.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::thread;
+use std::time::Duration;
 
 use consilience::platform::is_suspended;
 use fastrand::Rng;
@@ -15,6 +18,7 @@ use crate::seeds::seeds;
 use crate::{SERVE, Served, child, consilience, ok, signal, until};
 
 const MEMORIES: [&str; 2] = ["personal", "team"];
+const LOOPBACK: &str = "0100007F";
 const STEPS: usize = 20;
 
 /// A command that can be suspended like a shell job.
@@ -58,11 +62,21 @@ impl Drop for Assistant {
 fn run(seed: u64) {
     let folder = tempfile::tempdir().unwrap();
     let store = &folder.path().join("store");
-    let serve = || Served::run(&mut job(store, &SERVE), Stdio::inherit());
-    let assistant = || Assistant(Client::start(&mut job(store, &["mcp"])));
+    let serve = || Served::run(job(store, &SERVE).arg("--replicate=work"), Stdio::inherit());
+    let assistant = || Assistant(Client::start(&mut job(store, &["mcp", "--space=default"])));
     let mut server = Some(serve());
     ok(store, &["share", "team", "--as", "ada"]);
+    let peer = &folder.path().join("peer");
+    let _peer = Served::run(&mut job(peer, &SERVE), Stdio::inherit());
+    ok(peer, &["join", ok(store, &["invite"]).trim()]);
     let mut assistants = [assistant(), assistant()];
+
+    let (stop, stopped) = channel::<()>();
+    let observer = thread::spawn(move || {
+        while stopped.recv_timeout(Duration::from_millis(10)) == Err(RecvTimeoutError::Timeout) {
+            assert!(listeners().iter().all(|ip| ip == LOOPBACK));
+        }
+    });
 
     let mut random = Rng::with_seed(seed);
     let mut acknowledged = BTreeSet::new();
@@ -75,7 +89,7 @@ fn run(seed: u64) {
         for (number, Assistant(client)) in assistants.iter_mut().enumerate() {
             if !is_suspended(client.process.id()) && (action > 1 || number != chosen) {
                 let memory = MEMORIES[random.usize(0..2)];
-                let name = format!("n{}x", random.u64(..));
+                let name = format!("private{}x", random.u64(..));
                 let entity = json!({ "name": name, "entityType": "test", "observations": [] });
                 let call = json!({ "name": "create_entities", "arguments": { "entities": [entity], "memory": memory } });
                 pending.push((number, client.request("tools/call", &call), (memory, name)));
@@ -98,19 +112,35 @@ fn run(seed: u64) {
             acknowledged.insert(write);
         }
 
-        if matches!(&server, Some(server) if !is_suspended(server.process.id())) {
-            until("only the server listens", || listeners() == ["0100007F"; 2]);
-        } else if assistants
-            .iter()
-            .any(|each| !is_suspended(each.0.process.id()))
-        {
-            until("an assistant runs the nodes", || {
-                listeners().iter().filter(|ip| *ip == "00000000").count() == 2
+        let is_running = |process: &Child| !is_suspended(process.id());
+        let server = server
+            .as_ref()
+            .map(|server| &server.process)
+            .filter(|process| is_running(process));
+        if let Some(server) = server {
+            let shared = fs::read_dir(store.join("shared"))
+                .unwrap()
+                .map(|entry| entry.unwrap().path());
+            for directory in shared.filter(|path| path.is_dir()).chain([store.clone()]) {
+                until("the server has its stores", || {
+                    fs::read_to_string(directory.join("LOCK")).unwrap().trim()
+                        == server.id().to_string()
+                });
+            }
+        }
+        if server.is_some() || assistants.iter().any(|each| is_running(&each.0.process)) {
+            until("all three nodes run", || listeners() == [LOOPBACK; 3]);
+            let episode = format!("step{step}");
+            ok(store, &["--space=work", "cite", "plan", &episode]);
+            until("the peer is in sync", || {
+                ok(peer, &["dump", "--all"]).contains(&episode)
             });
         }
+        assert!(!ok(peer, &["dump", "--all"]).contains("private"));
     }
 
-    drop((server, assistants));
+    drop((server, assistants, stop));
+    observer.join().unwrap();
     assert!(!acknowledged.is_empty());
     for (memory, name) in acknowledged {
         ok(store, &["--memory", memory, "ls", "--match", &name]);

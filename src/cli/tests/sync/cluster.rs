@@ -603,7 +603,7 @@ fn two_stores_can_share_one_space_and_keep_the_others() {
         "{message}"
     );
     assert!(
-        message.contains("not shared for now: default (1 pattern)."),
+        message.contains("not shared until you run `placement add`: default (1 pattern)"),
         "{message}"
     );
 

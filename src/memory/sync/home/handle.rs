@@ -16,8 +16,10 @@ use crate::support::store::CLUSTER_KEY_FILE;
 use crate::support::sync::lock;
 use crate::support::system::host_name;
 use crate::sync::remotes::{BackgroundSync, Remotes, Report};
-use crate::sync::sharing::claims::{Role, shared_claim};
-use crate::sync::sharing::{SharedMemories, SharedMemory, Supervisor, SupervisorOptions};
+use crate::sync::sharing::claims::{Role, inherit_limits, shared_claim};
+use crate::sync::sharing::{
+    SharedMemories, SharedMemory, Supervisor, SupervisorOptions, missed_keys_warning,
+};
 
 /// How long a background sync gets to start the node of a new memory.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
@@ -30,8 +32,8 @@ pub struct Home {
     pub(super) embedder: Mutex<Option<BackgroundEmbedder>>,
     memories: Arc<SharedMemories>,
     pub(super) options: HomeOptions,
-    /// Whether this handle has started the personal node without its spaces.
-    has_empty_node: AtomicBool,
+    /// Whether this handle has started the personal node for one command.
+    has_temporary_node: AtomicBool,
 }
 
 /// The settings of a [`Home`].
@@ -64,7 +66,7 @@ impl Home {
             embedder: Mutex::default(),
             memories,
             options,
-            has_empty_node: AtomicBool::new(false),
+            has_temporary_node: AtomicBool::new(false),
         }
     }
 
@@ -91,7 +93,7 @@ impl Home {
     /// Returns the remotes of all memories.
     pub fn remotes(&self) -> Remotes {
         let remotes = Remotes::new(self.memories.clone());
-        if self.has_empty_node.load(Ordering::Relaxed) {
+        if self.has_temporary_node.load(Ordering::Relaxed) {
             return remotes.ignoring_node();
         }
         remotes
@@ -154,7 +156,7 @@ impl Home {
             .map(|memories| Supervisor::start_as(role, memories, options, Arc::new(report)));
         *syncing = Some((
             Following::of(self.directory()).start(self.store(), report)?,
-            BackgroundSync::start(remotes, report)?,
+            BackgroundSync::start_as(role, remotes, report)?,
             supervisor.transpose()?,
         ));
         Ok(())
@@ -178,8 +180,12 @@ impl Home {
     pub fn connect_when_opened(&self, spaces: Option<Vec<String>>) {
         let mut config = config(self.options.cluster_key.clone(), spaces);
         config.mdns = true;
+        let directory = self.directory().to_owned();
         let report = self.reporter();
         self.store().when_opened(move |store| {
+            if let Some(warning) = missed_keys_warning(store, &directory, &config) {
+                report(&format!("warning: {warning}"));
+            }
             if let Err(error) = store.cluster().connect_when_needed(config) {
                 report(&format!("cannot sync with other machines: {error}"));
             }
@@ -199,9 +205,6 @@ impl Home {
         if !self.options.is_short_lived {
             return Ok(());
         }
-        if !self.store().is_attached() && self.store().cluster().peer_id().is_err() {
-            self.has_empty_node.store(true, Ordering::Relaxed);
-        }
         self.connect_with(Some(Vec::new()))
     }
 
@@ -211,6 +214,9 @@ impl Home {
             let why = "--cluster-key has no effect, because another process has the store open";
             require(key.is_none(), ErrorKind::Usage, why)?;
         } else {
+            if self.options.is_short_lived && self.store().cluster().peer_id().is_err() {
+                self.has_temporary_node.store(true, Ordering::Relaxed);
+            }
             self.store()
                 .cluster()
                 .connect_for_command(config(key, spaces))?;
@@ -242,13 +248,14 @@ impl Home {
             wait_for_node(|| Store::options().attached().open(memory.directory()));
         }
 
-        connect_unless_attached(self.memories.open(memory.id())?.store())?;
+        connect_unless_attached(self.memories.open(memory.id())?.store(), self.store())?;
         self.open_shared(memory.id())
     }
 }
 
-pub(super) fn connect_unless_attached(store: &Store) -> Result<()> {
+pub(super) fn connect_unless_attached(store: &Store, personal: &Store) -> Result<()> {
     if !store.is_attached() {
+        inherit_limits(store, personal)?;
         store.cluster().connect_for_command(config(None, None))?;
     }
     Ok(())

@@ -16,8 +16,8 @@ use crate::sync::sharing::{SupervisorOptions, missed_keys_warning};
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct RunOptions {
-    /// The settings of a server. Without them, the nodes have the default settings, and run only
-    /// while no server does.
+    /// The settings of a server. Without them, the nodes inherit the limits of the last one, and
+    /// run only while no server does.
     pub server: Option<ServerOptions>,
     /// [`Config::spaces`] for a personal node with the default settings.
     pub spaces: Option<Vec<String>>,
@@ -70,9 +70,8 @@ impl Home {
         let directory = self.directory().to_owned();
         let report = self.reporter();
         let connect = move |store: &Store| {
-            let missed_keys = missed_keys_warning(store, &directory, &config);
-            store.cluster().connect(config)?;
-            if let Some(warning) = missed_keys {
+            store.cluster().connect_as_server(config.clone())?;
+            if let Some(warning) = missed_keys_warning(store, &directory, &config) {
                 report(&format!("warning: {warning}"));
             }
             zone.map_or(Ok(()), |zone| store.cluster().set_zone(zone))

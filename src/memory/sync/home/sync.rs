@@ -82,7 +82,7 @@ impl Home {
             return Ok(None);
         }
 
-        connect_unless_attached(memory.store())?;
+        connect_unless_attached(memory.store(), self.store())?;
         Node::dial(memory.store(), Some(dialer)).map(Some)
     }
 }

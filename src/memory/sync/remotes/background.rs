@@ -16,6 +16,7 @@ use super::link::{Link, Session};
 use super::state::Occasion;
 use crate::error::Result;
 use crate::support::sync::wait_for_thread;
+use crate::sync::sharing::claims::Role;
 
 /// How often the thread checks whether a sync is due. A check contacts no remote.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,9 +42,18 @@ impl BackgroundSync {
     /// Starts the thread, and passes each new problem to `report`. Fails only if it cannot create a
     /// thread.
     pub fn start(remotes: Remotes, report: impl Fn(&str) + Send + Sync + 'static) -> Result<Self> {
+        Self::start_as(None, remotes, report)
+    }
+
+    pub(crate) fn start_as(
+        role: Option<Role>,
+        remotes: Remotes,
+        report: impl Fn(&str) + Send + Sync + 'static,
+    ) -> Result<Self> {
         let (stop, stopped) = channel();
         let cancelled = Arc::<AtomicBool>::default();
         let worker = Worker {
+            role,
             remotes,
             cancelled: cancelled.clone(),
             report: Box::new(report),
@@ -77,6 +87,7 @@ fn pause(stopped: &Receiver<()>) -> bool {
 }
 
 struct Worker {
+    role: Option<Role>,
     remotes: Remotes,
     cancelled: Arc<AtomicBool>,
     report: Box<dyn Fn(&str) + Send + Sync>,
@@ -136,6 +147,7 @@ impl Worker {
 
         let mut session = Session {
             cancelled: self.cancelled.clone(),
+            is_unattended: self.role == Some(Role::Server),
             ..Session::default()
         };
         sync(&mut session, poll);

@@ -131,7 +131,7 @@ impl Remotes {
     }
 
     /// Keeps a node in this process from limiting the spaces that remotes get. Only for a node
-    /// that was started without spaces in order to make a ticket.
+    /// that was started for one command.
     pub(crate) fn ignoring_node(mut self) -> Self {
         self.ignores_node = true;
         self

@@ -109,6 +109,8 @@ pub struct Session {
     pub inaccessible: BTreeMap<String, Link>,
     /// The link whose askpass program has failed last.
     pub dismissed: Option<Link>,
+    /// Whether this is a server. Its askpass program is a script that fetches a token.
+    pub is_unattended: bool,
 }
 
 impl Session {
@@ -125,9 +127,10 @@ impl Session {
     }
 
     /// After the askpass program has failed, background syncs do not run it until a sync has
-    /// succeeded. The user may have dismissed the prompt.
+    /// succeeded. The user may have dismissed the prompt. A server only waits for the backoff.
     fn may_prompt(&self, occasion: Occasion, last: &LinkState) -> bool {
         match (occasion, &self.dismissed) {
+            _ if self.is_unattended => true,
             (Occasion::Request, _) | (Occasion::Poll(_), None) => true,
             (Occasion::Exit, None) => !last.has_askpass_failed,
             (_, Some(dismissed)) => dismissed.state().last_error.is_none(),
@@ -243,7 +246,7 @@ impl Link {
         let state = self.state();
         let count = |store| -> Result<_> {
             let mut exchanger = Exchanger::new(store, &self.directory(), None, None)?;
-            exchanger.set_filter(space_filter(store, false)?);
+            exchanger.set_filter(space_filter(store, false, Occasion::Request)?);
             let sent = match &state.versions {
                 Some(sent) if state.key_id == exchanger.key_id() => sent,
                 _ => &BTreeMap::new(),
@@ -367,7 +370,7 @@ impl Link {
         let digest = if self.unsaved.is_some() {
             exchanger.digest()?.to_string()
         } else {
-            exchanger.set_filter(space_filter(store, session.ignores_node)?);
+            exchanger.set_filter(space_filter(store, session.ignores_node, occasion)?);
             exchanger.store_digest()?.to_string()
         };
         if !is_due(digest != state.synced_digest) {
@@ -480,13 +483,23 @@ impl Link {
 }
 
 /// Applies [`Channel::Remote`]. Returns `None` if that allows all spaces.
-fn space_filter(store: &Store, ignores_node: bool) -> Result<Option<SpaceFilter>> {
+fn space_filter(
+    store: &Store,
+    ignores_node: bool,
+    occasion: Occasion,
+) -> Result<Option<SpaceFilter>> {
     let saved = store.cluster().saved_spaces()?;
     let running = default_if(
         consilience::ErrorKind::NotConnected,
         store.cluster().space_filter(),
     )?;
-    let running = running.filter(|_| !ignores_node || store.is_attached());
+    let mut running = running.filter(|_| !ignores_node || store.is_attached());
+    // A sync in the background can run before the node has started, or after it has stopped.
+    if let Some(inherited) = &saved.limits.spaces
+        && occasion != Occasion::Request
+    {
+        running.get_or_insert_with(|| inherited.iter().chain(&saved.added).cloned().collect());
+    }
     if saved.allows_all(Channel::Remote, running.as_deref()) {
         return Ok(None);
     }
@@ -497,7 +510,7 @@ fn space_filter(store: &Store, ignores_node: bool) -> Result<Option<SpaceFilter>
 
 /// Returns the spaces that remotes do not get, and that have changes beyond `sent`.
 fn left_out(store: &Store, sent: &BTreeMap<SpaceName, Versions>) -> Result<Vec<SpaceName>> {
-    let Some(is_allowed) = space_filter(store, false)? else {
+    let Some(is_allowed) = space_filter(store, false, Occasion::Request)? else {
         return Ok(Vec::new());
     };
     let nothing = Versions::default();

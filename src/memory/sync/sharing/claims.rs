@@ -1,9 +1,10 @@
-//! The claims with which a server keeps assistants from running its nodes with their defaults.
+//! The claims and limits that keep assistants from running a server's nodes with their defaults.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use consilience::{Claim, Store};
+use itertools::Itertools;
 
 use super::registry::personal_directory_of;
 use crate::error::Result;
@@ -35,4 +36,28 @@ pub enum Role {
     Server,
     /// Has the default settings, and leaves claimed stores alone.
     Guest,
+}
+
+/// Gives a new shared memory the limits under which the server of `personal` would have run it.
+pub fn inherit_limits(shared: &Store, personal: &Store) -> Result<()> {
+    Ok(shared.cluster().set_first_limits(|| {
+        let mut limits = personal.cluster().saved_spaces()?.limits;
+        limits.spaces = None;
+        limits.listen = with_any_port(&limits.listen);
+        Ok(limits)
+    })?)
+}
+
+/// Returns the addresses of a shared memory's node, given those of the personal one.
+pub fn with_any_port(addresses: &[String]) -> Vec<String> {
+    let replace_port = |address: &String| {
+        let ip = address.split_once("/tcp/").map_or(&**address, |(ip, _)| ip);
+        format!("{ip}/tcp/0")
+    };
+    addresses
+        .iter()
+        .map(replace_port)
+        .sorted()
+        .dedup()
+        .collect()
 }

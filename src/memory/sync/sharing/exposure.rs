@@ -53,7 +53,8 @@ pub fn missed_keys_warning(
         Some(file) => !has_own_key || is_other_key(directory, file),
         None => false,
     };
-    if config.spaces.is_none() && !uses_other_key {
+    let saved = store.cluster().saved_spaces().unwrap_or_default();
+    if config.spaces.is_none() && saved.limits.spaces.is_none() && !uses_other_key {
         return None;
     }
 

@@ -4,7 +4,7 @@
 //! and applies new keys. Of several processes, the one that has a memory's store open connects it.
 //! A memory that fails is reported once and tried again, and does not affect the others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use consilience::{Claim, Config, Ticket};
 
-use super::claims::{Role, shared_claim};
+use super::claims::{Role, inherit_limits, shared_claim, with_any_port};
 use super::dialer::Dialer;
 use super::memories::SharedMemories;
 use super::shared_memory::SharedMemory;
@@ -69,14 +69,9 @@ impl Default for SupervisorOptions {
 
 impl SupervisorOptions {
     fn config(&self) -> Config {
-        let with_any_port = |address: &String| {
-            let ip = address.split_once("/tcp/").map_or(&**address, |(ip, _)| ip);
-            format!("{ip}/tcp/0")
-        };
-        let listen: BTreeSet<String> = self.listen.iter().map(with_any_port).collect();
         Config {
             name: self.name.clone(),
-            listen: listen.into_iter().collect(),
+            listen: with_any_port(&self.listen),
             mdns: self.mdns,
             ..Config::default()
         }
@@ -239,8 +234,9 @@ impl Nodes {
                 });
 
             let results = [
-                taken
-                    .and_then(|()| node.start_network(&self.memories, &self.options, &self.report)),
+                taken.and_then(|()| {
+                    node.start_network(self.role, &self.memories, &self.options, &self.report)
+                }),
                 node.keep_up(&self.memories),
             ];
             let errors = results.into_iter().filter_map(Result::err);
@@ -274,6 +270,7 @@ impl Nodes {
 impl Node {
     fn start_network(
         &mut self,
+        role: Option<Role>,
         memories: &Arc<SharedMemories>,
         options: &SupervisorOptions,
         report: &Report,
@@ -283,7 +280,12 @@ impl Node {
             return Ok(());
         }
 
-        store.cluster().connect(options.config())?;
+        if role == Some(Role::Server) {
+            store.cluster().connect_as_server(options.config())?;
+        } else {
+            inherit_limits(store, memories.personal())?;
+            store.cluster().connect(options.config())?;
+        }
         let report = report.clone();
         let report = move |message: &str| report(message);
         let port = options

@@ -204,6 +204,28 @@ impl Configured {
         self.entries.iter().map(describe).collect()
     }
 
+    /// Whether the entry `name` leads to a node, and none of the nodes there has fallen silent.
+    pub fn is_answering(&self, name: &Multiaddr, cluster: &Cluster, now: Now) -> bool {
+        let Some(entry) = self.entries.get(name) else {
+            return false;
+        };
+        let answers =
+            |node: KnownNode<'_>| is_reachable(&node, cluster, now) && !node.peer.is_quiet(now);
+        if self.is_itself(name, entry, cluster) {
+            // The name of a service gains addresses as the other nodes start.
+            return cluster.nodes().any(answers);
+        }
+
+        let is_there =
+            |node: &KnownNode<'_>| entry.addresses.iter().any(|address| is_at(node, address));
+        match entry.answer {
+            Some(answer) if answers(cluster.node(answer.peer)) => {
+                entry.addresses.len() == 1 || cluster.nodes().filter(is_there).all(answers)
+            }
+            _ => false,
+        }
+    }
+
     /// The entries that may lead to other nodes, each with its last answer.
     pub fn others(&self, cluster: &Cluster) -> SavedEntries {
         debug_assert!(self.inherited.is_empty() || self.entries.is_empty());

@@ -30,8 +30,11 @@ const PING_PERIOD: Duration = Duration::from_secs(8);
 const SIMULTANEOUS: Duration = Duration::from_secs(5);
 /// After this long, both ends know a new connection and have announced their gossip topics.
 const SETTLE: Duration = Duration::from_secs(1);
-/// A link has stalled if it lasted this long without delivering any of the missing events.
+/// A link has stalled if it lasted this long without progress on the missing events.
 const STALL: Duration = Duration::from_secs(10);
+/// A link that has carried fewer bytes than this may have delivered only short messages, such as
+/// the changes to the member list after a join.
+const PROGRESS_BYTES_MIN: u64 = 64 * 1024;
 /// This many stalls point to a path MTU black hole, because the handshake that opens a link fits
 /// in small packets. One stall can be any failure of the network.
 const STALLS_FOR_HINT: u32 = 2;
@@ -78,6 +81,8 @@ pub struct Peer {
     offences: u32,
     /// The number of events that were missing when the last link ended, among those that knew.
     missing_events: u64,
+    /// The value of `traffic` when the last link ended.
+    earlier_traffic: Traffic,
     /// The links that have stalled since one was last shown to work.
     stalls: u32,
     /// Consecutive connections that ended early, probably because the peer has too many.
@@ -214,6 +219,12 @@ impl Peer {
         connections.map(|connection| connection.last_received).max()
     }
 
+    /// Whether the peer is connected, but has missed a ping.
+    pub fn is_quiet(&self, now: Now) -> bool {
+        self.last_received()
+            .is_some_and(|last| now.since(last) > PING_PERIOD)
+    }
+
     pub fn hello(&self) -> Option<&Hello> {
         self.hello.as_ref()
     }
@@ -335,8 +346,10 @@ impl Peer {
         let was_in_sync = mem::take(&mut self.was_in_sync);
 
         let link = self.link.take()?;
+        let carried = self.traffic - mem::replace(&mut self.earlier_traffic, self.traffic);
         let made_no_progress = if missing_events > 0 {
             missing_events >= mem::replace(&mut self.missing_events, missing_events)
+                || carried.sent + carried.received < PROGRESS_BYTES_MIN
         } else {
             // The first comparison can be lost too, if it shares a packet with events.
             !was_in_sync && !self.needs_upgrade

@@ -9,8 +9,8 @@ use crate::tombstone;
 
 /// The spaces that [`SavedSpaces`] allows for peers, minus the dropped ones, indexed for lookups.
 ///
-/// Without configured spaces, the store's saved choice applies. Unlike a configuration, that choice
-/// always includes the settings space.
+/// Without configured spaces, the store's saved choice applies, within the limits of the last
+/// server. Unlike a configuration or those limits, that choice always includes the settings space.
 pub struct Selection {
     /// `None` for the saved choice.
     configured: Option<Vec<SpaceName>>,
@@ -133,12 +133,19 @@ impl Selection {
 
     /// The configured or else the chosen spaces. `None` for all spaces.
     fn limit(&self) -> Option<&Vec<SpaceName>> {
-        self.configured.as_ref().or(self.overrides.chosen.as_ref())
+        self.configured_or_inherited()
+            .or(self.overrides.chosen.as_ref())
+    }
+
+    fn configured_or_inherited(&self) -> Option<&Vec<SpaceName>> {
+        self.configured
+            .as_ref()
+            .or(self.overrides.limits.spaces.as_ref())
     }
 
     /// The settings space, if it is selected in addition to a list of spaces.
     fn settings(&self) -> Option<SpaceName> {
-        let is_chosen = self.configured.is_none() && self.overrides.chosen.is_some();
+        let is_chosen = self.configured_or_inherited().is_none() && self.overrides.chosen.is_some();
         is_chosen.then(SpaceName::settings)
     }
 

@@ -4,6 +4,7 @@ mod backups;
 mod edits;
 mod syncs;
 
+use std::collections::BTreeMap;
 use std::{fs, vec};
 
 use consilience::sim::Random;
@@ -29,6 +30,8 @@ pub struct Cluster {
     backups: Vec<(Vec<u8>, Promises)>,
     /// Whether a tenant was erased. An engine that has missed that undoes its later writes too.
     is_erased: [bool; TENANTS.len()],
+    /// By tenant and topic.
+    removals: BTreeMap<(usize, usize), Vec<edits::Removal>>,
     /// Whether a log file was lost, and the repair has not been completed.
     has_damage: bool,
     /// Whether a log file was ever lost.
@@ -58,6 +61,7 @@ impl Cluster {
             in_folder: Promises::new(),
             backups: Vec::new(),
             is_erased: Default::default(),
+            removals: BTreeMap::new(),
             has_damage: false,
             had_damage: false,
             performed: Vec::new(),

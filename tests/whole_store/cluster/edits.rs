@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use consilience::{Error, Observation, PatternId};
+use consilience::{Error, Observation, PatternId, Versions};
 
 use super::{Cluster, choose};
 use crate::whole_store::checks::note_id;
@@ -15,6 +15,10 @@ use crate::whole_store::oracle::{Episode, Subject, id_of, number_of, words_of};
 use crate::whole_store::plan::{TENANTS, TOPICS};
 
 type Result<T = ()> = std::result::Result<T, Error>;
+
+/// The number of a topic's episodes when its belief was removed, and the tombstone events that the
+/// node had afterwards, unless it crashed.
+pub type Removal = (usize, Option<Versions>);
 
 impl Cluster {
     fn new_episode(&mut self, tenant: usize, subject: Subject) -> usize {
@@ -146,8 +150,27 @@ impl Cluster {
         }
 
         self.oracle.waive_subject(Kept, tenant, subject);
-        self.nodes[node].space(tenant)?.remove_all(ids)?;
-        self.promise(node, &[Suppressed], &all);
+        let space = self.nodes[node].space(tenant)?;
+        let versions = || match space.replication().tombstones()? {
+            Some(tombstones) => tombstones.replication().versions(),
+            None => Ok(Versions::default()),
+        };
+        let known = versions()?;
+        let result = space.remove_all(ids);
+
+        // Concurrent removals pool their evidence, so what is new for one counts against both.
+        let removals = self.removals.entry((tenant, topic)).or_default();
+        let may_have_returned = removals.iter().any(|(episodes, tombstones)| {
+            *episodes < all.len()
+                && tombstones
+                    .as_ref()
+                    .is_none_or(|theirs| theirs.missing_in(&known) > 0)
+        });
+        removals.push((all.len(), versions().ok()));
+        result?;
+        if !may_have_returned {
+            self.promise(node, &[Suppressed], &all);
+        }
         Ok(())
     }
 

@@ -269,7 +269,7 @@ impl TombstoneIndex {
     pub fn related(&self, pattern: &Pattern) -> BTreeSet<usize> {
         let own = self.position(&pattern.id);
         let mut related = BTreeSet::from_iter(own);
-        if !self.is_by_meaning() {
+        if !self.is_by_meaning() || self.all.is_empty() {
             return related;
         }
 

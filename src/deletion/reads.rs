@@ -15,6 +15,8 @@ use crate::writer::{DumpChanges, DumpEnd, Page, PastChange, ReadMode, Result};
 
 /// Removes the deleted episodes and their quotes from a result, or fails.
 pub type Redaction<T> = fn(&mut T, &SpaceName, &Erased) -> Result<()>;
+/// Keeps only the patterns of a result that pass a test.
+pub type Retain<T> = fn(&mut T, &dyn Fn(&Pattern) -> bool);
 
 /// The parts of a space's patterns that a result of the type `T` shows.
 pub enum Shows<T> {
@@ -25,7 +27,7 @@ pub enum Shows<T> {
     /// No episodes or texts, but ids or counts that a deletion can change.
     Ids(SpaceName),
     /// Episodes or texts.
-    Content(SpaceName, Redaction<T>),
+    Content(SpaceName, Redaction<T>, Retain<T>),
 }
 
 impl<T> Shows<T> {
@@ -37,7 +39,7 @@ impl<T> Shows<T> {
     where
         T: Redact,
     {
-        Self::Content(space.clone(), T::redact)
+        Self::Content(space.clone(), T::redact, T::retain_patterns)
     }
 
     /// Runs `read`, and hides the deleted episodes from it.
@@ -47,14 +49,20 @@ impl<T> Shows<T> {
         mode: ReadMode,
         read: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
-        if let Self::Ids(space) | Self::Content(space, _) = &self {
+        if let Self::Ids(space) | Self::Content(space, ..) = &self {
             retractor.before_read(space, mode)?;
         }
         let mut result = read()?;
-        if let Self::Content(space, redact) = &self
+        if let Self::Content(space, redact, retain) = &self
             && let Some(deleted) = retractor.deleted(space)
         {
             redact(&mut result, space, &deleted)?;
+            // A view reads passively, and keeps such a pattern in case a continuation arrives.
+            if mode == ReadMode::MayWrite {
+                retain(&mut result, &|pattern| {
+                    !retractor.removes(space, pattern, &deleted)
+                });
+            }
         }
         Ok(result)
     }
@@ -64,6 +72,9 @@ impl<T> Shows<T> {
 pub trait Redact {
     /// See [`Redaction`].
     fn redact(&mut self, space: &SpaceName, deleted: &Erased) -> Result<()>;
+
+    /// See [`Retain`].
+    fn retain_patterns(&mut self, _keep: &dyn Fn(&Pattern) -> bool) {}
 }
 
 impl Redact for Option<Pattern> {
@@ -72,6 +83,10 @@ impl Redact for Option<Pattern> {
             deleted.redact(pattern, space.is_hidden());
         }
         Ok(())
+    }
+
+    fn retain_patterns(&mut self, keep: &dyn Fn(&Pattern) -> bool) {
+        self.take_if(|pattern| !keep(pattern));
     }
 }
 
@@ -82,6 +97,10 @@ impl Redact for Page<Pattern> {
         }
         Ok(())
     }
+
+    fn retain_patterns(&mut self, keep: &dyn Fn(&Pattern) -> bool) {
+        self.0.retain(keep);
+    }
 }
 
 /// The match itself could reveal a deleted quote, so the whole hit goes.
@@ -89,6 +108,10 @@ impl Redact for Vec<SearchHit> {
     fn redact(&mut self, space: &SpaceName, deleted: &Erased) -> Result<()> {
         self.retain_mut(|(pattern, _)| !deleted.redact(pattern, space.is_hidden()));
         Ok(())
+    }
+
+    fn retain_patterns(&mut self, keep: &dyn Fn(&Pattern) -> bool) {
+        self.retain(|(pattern, _)| keep(pattern));
     }
 }
 

@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
-use self::deletions::Deletions;
+use self::deletions::{Deletions, must_disappear};
 use self::sentinels::Sentinels;
 pub use self::space_erasure::{EngineWrites, SpaceErasure};
 use self::space_erasure::{Plan, RecordsVersion};
-use crate::model::{Content, EpisodeId, SpaceName};
+use crate::model::{Content, EpisodeId, Pattern, SpaceName};
 use crate::platform::environment;
 use crate::replica::State;
 use crate::search::Search;
@@ -130,6 +130,12 @@ impl Retractor {
     /// `None` if no episode was deleted.
     pub fn deleted(&self, space: &SpaceName) -> Option<Arc<Erased>> {
         self.watched(space)?.sentinels.deleted()
+    }
+
+    /// Whether the next retraction that succeeds removes this redacted pattern.
+    pub(super) fn removes(&self, space: &SpaceName, pattern: &Pattern, deleted: &Erased) -> bool {
+        must_disappear(pattern, deleted, space, &self.writer) == Ok(true)
+            && matches!(self.watched(space), Some(watched) if watched.is_main)
     }
 
     /// Returns the latest erasure of a whole space, if it has had one. Applies the erasure first,

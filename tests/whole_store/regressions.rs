@@ -131,3 +131,19 @@ fn an_erasure_is_applied_to_the_writes_whose_record_was_repaired() {
         ],
     );
 }
+
+#[test]
+fn a_pattern_disappears_with_its_last_episode_on_a_full_disk() {
+    run(
+        14_000_474,
+        &[
+            (1, 0, Learn(0)),
+            (2, 0, Check),
+            (2, 0, Pull(1)),
+            (2, 0, Forget(55)),
+            (2, 0, Retract(42)),
+            (2, 0, FillDisk(9)),
+            (2, 0, Check),
+        ],
+    );
+}

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::sentinels::{Sentinels, changed};
-use crate::deletion::continuations::continuations;
-use crate::model::{Change, EpisodeId, PatternId, Quote, SpaceName};
+use crate::deletion::continuations::find_continuations;
+use crate::model::{Change, EpisodeId, Pattern, PatternId, Quote, SpaceName};
 use crate::search::Search;
 use crate::tombstone::{Erased, space_of};
 use crate::writer::{Cursor, Result, Writer, random};
@@ -98,7 +98,7 @@ impl Deletions {
                 self.unindexed.insert(id.clone());
             }
 
-            if is_main && self.erased.is_baseless(&pattern) && !self.is_continued(id, writer)? {
+            if is_main && must_disappear(&pattern, &self.erased, &self.space, writer)? {
                 writer.undo_if_without_episodes(self.space.clone(), id.clone())?;
             }
             let is_tombstone = self.space == self.sentinels.space;
@@ -120,19 +120,6 @@ impl Deletions {
         Ok(has_retracted)
     }
 
-    /// Whether a later part of the pattern has episodes. Only the first part has the description.
-    fn is_continued(&self, id: &PatternId, writer: &Writer) -> Result<bool> {
-        for part in continuations(writer, &self.space, std::slice::from_ref(id))? {
-            if writer
-                .get_readable(&self.space, &part)?
-                .is_some_and(|part| !part.episodes.is_empty())
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
     fn read_sentinels(&mut self, writer: &Writer) -> Result<()> {
         let erased = self.sentinels.erased(writer)?;
         if !Arc::ptr_eq(&erased, &self.erased) {
@@ -149,4 +136,30 @@ impl Deletions {
         }
         Ok(())
     }
+}
+
+/// Whether a pattern is [baseless](Erased::is_baseless), and no later part has episodes left. Only
+/// the first part has the description.
+pub fn must_disappear(
+    pattern: &Pattern,
+    erased: &Erased,
+    space: &SpaceName,
+    writer: &Writer,
+) -> Result<bool> {
+    if !pattern.is_whole() || !erased.is_baseless(pattern) {
+        return Ok(false);
+    }
+
+    let exists = |id: &PatternId| -> Result<bool> {
+        Ok(writer.get_readable(space, id)?.is_some()
+            || writer.get_readable(&space_of(space), id)?.is_some())
+    };
+    for id in find_continuations(std::slice::from_ref(&pattern.id), exists)? {
+        if let Some(part) = writer.get_readable(space, &id)?
+            && part.any_episode(|episode| !erased.is_deleted(episode))
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }

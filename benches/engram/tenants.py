@@ -131,6 +131,7 @@ def measure_in(directory: Path, contestant: Contestant, runs: int) -> dict[int, 
     random = np.random.default_rng(1)
     updates = RUNS_PER_TABLE * TENANTS * BELIEFS
     tables = {}
+    peak = 0.0
     with contestant(directory) as write:
         written, cpu_seconds = counter("io", "wchar"), 0.0
         for run in range(1, runs + 1):
@@ -139,6 +140,7 @@ def measure_in(directory: Path, contestant: Contestant, runs: int) -> dict[int, 
             for tenant, changes in enumerate(batches):
                 write(f"tenant-{tenant}", changes)
             cpu_seconds += time.process_time() - start
+            peak = max(peak, disk_use(directory))
 
             if run % RUNS_PER_TABLE == 0:
                 before, written = written, counter("io", "wchar")
@@ -146,6 +148,7 @@ def measure_in(directory: Path, contestant: Contestant, runs: int) -> dict[int, 
                     "written per update, KB": (written - before) / updates / 1000,
                     "CPU time per update, µs": 1e6 * cpu_seconds / updates,
                     "disk use, MB": disk_use(directory),
+                    "peak of the disk, MB": peak,
                     "memory, MB": counter("status", "VmRSS") * 1024 / MEGABYTE,
                 }
                 cpu_seconds = 0

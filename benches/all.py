@@ -46,6 +46,7 @@ PROGRAMS = {
     "engram/beliefs.rs": "",
     "engram/year.rs": "",
     "engram/tenants.py": "",
+    "engram/traffic.py": "",
     "engram/host.rs": "",
 }
 

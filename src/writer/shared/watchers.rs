@@ -5,7 +5,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Instant;
 
 use crate::model::SpaceName;
-use crate::writer::lock;
+use crate::storage::lock;
 
 /// The signal of each space that has been watched since its last change.
 #[derive(Default)]

@@ -348,7 +348,7 @@ fn both_ends_name_the_cause_if_large_packets_are_dropped_both_ways() {
         networks.add_tunnel(&machine.host, 1400);
     }
     let lines: Vec<_> = (0..2000)
-        .map(|n| format!(r#"{{"pattern": "p{n}", "episodes": ["e{n}"]}}"#))
+        .map(|n| format!(r#"{{"pattern": "p{n}", "episodes": ["e{n}"], "confidence": 0.5}}"#))
         .collect();
     fs::write(machines[0].folder.path().join("patterns"), lines.join("\n")).unwrap();
     machines[0].run("consilience --store memories load --as-observations patterns");

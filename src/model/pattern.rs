@@ -374,7 +374,7 @@ impl Pattern {
     }
 }
 
-/// What the concurrent embeddings of a pattern amount to.
+/// The result of merging a pattern's concurrent embeddings.
 struct Meaning {
     are_similar: bool,
     embedding: Option<Vec<f32>>,

@@ -12,7 +12,7 @@ _ports: set[object] = set()
 
 
 def _note_ports() -> None:
-    """Run in the parent, because a thread that the child lacks may hold the lock of the list."""
+    """Copy the addresses before the fork, because their lock could stay held in the child."""
     global _ports
     addresses = listening_addresses()
     wildcards = [("::" if ":" in ip else "0.0.0.0", port) for ip, port in addresses]

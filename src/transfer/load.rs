@@ -248,9 +248,9 @@ impl Dumps<'_> {
             .collect()
     }
 
-    /// Calls `visit` with the dumped and the stored state of each pattern that a replicated space
-    /// has in both. The dumped state omits the quotes of episodes that have been deleted since.
-    /// Returns the number of patterns that are missing from those spaces.
+    /// Calls `visit` with the dumped and the stored state of each pattern that is in both, except
+    /// in internal spaces. The dumped state omits the quotes of episodes that were deleted since.
+    /// Returns the number of patterns that are missing from the compared spaces.
     pub fn compare(&self, visit: &mut dyn FnMut(&Space, Pattern, Pattern)) -> Result<usize> {
         let mut missing = 0;
         let existing = self.store.spaces()?;
@@ -258,7 +258,8 @@ impl Dumps<'_> {
             loaded, patterns, ..
         } in &self.selected
         {
-            if loaded.space.is_local() || !existing.contains(&loaded.space) {
+            let is_internal = loaded.space.is_hidden() || loaded.space.feed_target().is_some();
+            if is_internal || !existing.contains(&loaded.space) {
                 continue;
             }
 

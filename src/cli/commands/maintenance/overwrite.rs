@@ -58,13 +58,15 @@ impl Differences {
 
     /// Plans the writes, shows them, and fails unless the user agrees or `is_confirmed` is set.
     pub fn review(dumps: &Dumps<'_>, writers: &Writers, is_confirmed: bool) -> Result<Self> {
-        let spaces = dumps.spaces().filter(|(_, to, _)| !to.is_local()).count();
-        let why = format!("--overwrite changes one space, but the dump has {spaces}: add --space");
-        require(spaces <= 1, Code::Usage, why)?;
-
+        let target = target(dumps)?;
         let mut differences = Self::default();
         let missing = dumps.compare(&mut |space, dumped, stored| {
             let replaced = differences.compare(space, &dumped, &stored);
+            if target != Some(space.name()) {
+                differences.changed += usize::from(!replaced.is_empty());
+                return;
+            }
+
             let mut observation = Observation::new(&dumped.id);
             let mut conflict = Vec::new();
             for (field, _) in &replaced {
@@ -211,7 +213,7 @@ impl Differences {
         if changed > 0 {
             say!(
                 "{file}: patterns whose {fields} still differs from the dump: {changed}. \
-                 `load --restore --overwrite` shows and replaces these values"
+                 `load --restore --overwrite` shows and replaces these values, for one --space"
             );
         }
         if self.resolved > 0 {
@@ -235,6 +237,23 @@ impl Differences {
         }
         Ok(())
     }
+}
+
+/// Returns the space to overwrite: the only replicated one, or else the only local one.
+fn target<'a>(dumps: &'a Dumps<'_>) -> Result<Option<&'a str>> {
+    let spaces = dumps
+        .spaces()
+        .map(|(_, to, _)| to)
+        .filter(|space| space.feed_target().is_none());
+    let (local, replicated): (Vec<_>, Vec<_>) = spaces.partition(|space| space.is_local());
+    let count = local.len() + replicated.len();
+    let why = format!("--overwrite changes one space, but the dump has {count}: add --space");
+    require(replicated.len() <= 1, Code::Usage, why)?;
+
+    Ok(match (&replicated[..], &local[..]) {
+        ([only], _) | ([], [only]) => Some(only.as_str()),
+        _ => None,
+    })
 }
 
 /// Returns what a pattern shows in a field, which is what overwriting can write: all its texts, but

@@ -126,3 +126,28 @@ fn overwriting_restores_all_conflicting_texts_and_counts_the_confidences_that_it
     assert_eq!(fails(store, 0, &overwrite), "");
     assert_eq!(tea().contributions(), saved.contributions());
 }
+
+#[test]
+fn a_local_space_is_compared_too_and_overwritten_when_it_is_named() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = &folder.path().join("store");
+    let file = folder.path().join("backup.json");
+    let file = file.to_str().unwrap();
+    let write = |text| {
+        for space in ["--space=work", "--space=.private"] {
+            ok(store, &[space, "observe", "door", "--text", text]);
+        }
+    };
+    let is_restored = |space| ok(store, &[space, "get", "door"]).contains("green");
+    write("green");
+    ok(store, &["dump", "--all", "-o", file]);
+    write("purple");
+
+    let overwrite = ["load", "--restore", "--overwrite", "--yes", file];
+    let said = String::from_utf8(crate::run(store, &overwrite).stderr).unwrap();
+    assert!(said.contains("still differs from the dump: 1"), "{said}");
+    assert!(is_restored("--space=work") && !is_restored("--space=.private"));
+
+    ok(store, &[&overwrite[..], &["--space=.private"]].concat());
+    assert!(is_restored("--space=.private"));
+}

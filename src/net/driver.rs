@@ -218,6 +218,8 @@ impl Driver {
             && let Err(error) = files.save_spaces(&spaces)
         {
             tracing::warn!(%error, "cannot save this node's limits for other programs yet");
+            // The state machine repeats a save that has failed.
+            driver.handle(Input::Saved(None, Err(error)));
         }
         driver.handle_all(inputs);
         driver.publish_first_sync();

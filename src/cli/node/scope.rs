@@ -198,7 +198,13 @@ pub fn report_inherited_limits(store: &Store, cli: &Cli) {
     }
     match store.cluster().saved_spaces() {
         Ok(saved) if saved.limits.is_empty() => {}
-        Ok(SavedSpaces { limits, .. }) => {
+        Ok(SavedSpaces {
+            mut limits, added, ..
+        }) => {
+            if let Some(spaces) = &mut limits.spaces {
+                spaces.retain(|space| !added.contains(space));
+                spaces.extend(added);
+            }
             let serve = cli.hint("serve");
             say!(
                 "the limits of the last server still apply to peers: {limits}. A plain `{serve}` lifts them"

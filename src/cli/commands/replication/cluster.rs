@@ -206,7 +206,7 @@ pub fn wait(timeout: u64, cli: &Cli) -> Result<()> {
     let served = retry(limit, ErrorKind::NotFound, || {
         Store::options().attached().open(folder)
     });
-    let why = "the store is not being served: run `consilience serve`";
+    let why = "the store is not being served: run `consilience serve` with its usual options";
     let served = served.map_err(|failure| match failure.code {
         Code::Negative => Failure::new(Code::Unreachable, why),
         _ => failure,

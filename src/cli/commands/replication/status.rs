@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
-use crate::node::scope::report_inherited_limits;
+use crate::node::scope::{report_inherited_limits, serve_again};
 use consilience::{
     ConfiguredPeer, ConfiguredState, Decision, ErrorKind, PeerId, PeerState, PeerStatus,
     PlacementState, SpaceName, SpacePlacement, SpaceStatus, Status, Store,
@@ -231,11 +231,16 @@ fn relies_on_remotes(directory: Option<&Path>, links: &[LinkStatus], cli: &Cli) 
     }
 }
 
-fn why_no_peers(is_connected: bool, store: &Store) -> &'static str {
+fn why_no_peers(is_connected: bool, store: &Store) -> String {
     match (is_connected, store.is_attached()) {
-        (true, _) => "no peers yet: `consilience invite` prints a ticket for another machine",
-        (_, true) => "not connected: the process that has the store open does not sync it",
-        _ => "not connected: `consilience serve` keeps the store in sync with its peers",
+        (true, _) => {
+            "no peers yet: `consilience invite` prints a ticket for another machine".into()
+        }
+        (_, true) => "not connected: the process that has the store open does not sync it".into(),
+        _ => format!(
+            "not connected: `consilience {}` keeps the store in sync with its peers",
+            serve_again(store)
+        ),
     }
 }
 

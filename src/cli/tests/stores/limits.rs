@@ -7,7 +7,8 @@ use std::{fs, thread};
 
 use serde_json::json;
 
-use crate::{SERVE, Served, consilience, ok};
+use crate::mount::Mount;
+use crate::{SERVE, Served, consilience, ok, until};
 
 fn command(store: &Path, arguments: &[&str]) -> Command {
     let mut command = consilience(store);
@@ -45,6 +46,7 @@ fn commands_inherit_the_limits_of_the_last_server_that_ran() {
         );
     }
     assert!(messages(&["invite"]).contains("serve --replicate work --listen"));
+    assert!(ok(store, &["status"]).contains("serve --replicate work --listen"));
 
     fs::write(store.join("spaces.json"), "{").unwrap();
     assert!(messages(&["sync"]).contains("shares nothing"));
@@ -52,10 +54,31 @@ fn commands_inherit_the_limits_of_the_last_server_that_ran() {
     ok(store, &["sync"]);
     assert!(has("meeting") && !has("diagnosis"));
 
+    ok(store, &["placement", "add", "hobbies"]);
+    assert!(messages(&["status"]).contains("only the spaces work, hobbies;"));
+
     drop(serve(store, &[]));
     ok(store, &["--space=default", "cite", "health", "recovery"]);
     ok(store, &["sync"]);
     assert!(has("recovery"));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_server_saves_its_limits_once_a_full_disk_has_space() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path();
+    let _disk = Mount::small_disk(store, "16m");
+    drop(Served::start(store, &[]));
+    // The index can free space at any time, so it needs a separate disk.
+    let _index = Mount::small_disk(&store.join("index"), "16m");
+    fs::write(store.join("filler"), vec![1; 16 << 20]).unwrap_err();
+
+    let _server = Served::start(store, &["--replicate=work"]);
+    let saved = || crate::json(&ok(store, &["status", "--json"]))["limits"]["spaces"].clone();
+    assert_eq!(saved(), json!(null));
+    fs::remove_file(store.join("filler")).unwrap();
+    until("the limits are saved", || saved() == json!(["work"]));
 }
 
 #[test]

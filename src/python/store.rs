@@ -370,7 +370,8 @@ impl Store {
     }
 
     /// Starts networking with custom settings. The store must have been opened with
-    /// `connect=False`.
+    /// `connect=False`, because a running node keeps its settings. The limits of the last
+    /// `consilience serve` narrow `mdns`, and the defaults of `listen` and `spaces`.
     ///
     /// - `name`: the name under which peers show this node.
     /// - `listen`: listen addresses, such as "/ip4/0.0.0.0/tcp/4747". Defaults to all interfaces.

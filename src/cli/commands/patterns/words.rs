@@ -293,9 +293,9 @@ fn list_removed(memory: &Memory, words: &str, cli: &Cli) -> Result<()> {
             " with these words"
         };
         say!(
-            "nothing{what} was deleted by an assistant or `remove --about` in the last 90 days, or \
-             was removed but is still reported by an engine. To restore other patterns from a \
-             backup, use `load --restore`"
+            "nothing{what} was deleted from a memory in the last 90 days, or was removed but is \
+             still reported by an engine. To restore other patterns from a backup, use \
+             `load --restore`"
         );
         return ensure(words.is_empty(), "");
     }

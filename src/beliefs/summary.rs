@@ -254,6 +254,7 @@ fn sample(
         && before.episode_count() >= SAMPLE_SIZE
         && let Some(added) = newest.added_to_highest(before, SAMPLE_SIZE)
     {
+        earlier.pattern.prefetch_episodes();
         let mut sample = earlier.pattern.episodes.clone();
         sample.extend(added);
         while sample.len() > SAMPLE_SIZE {

@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use twox_hash::XxHash3_128;
+
 use crate::model::codec::{digest, encode};
 use crate::model::{Digest, PatternId};
 use crate::store::Observation;
@@ -65,6 +67,7 @@ impl Matches {
     }
 }
 
+/// The result never leaves this process, so the hash need not be cryptographic.
 fn digest_of(embedding: &[f32]) -> Digest {
-    digest(bytemuck::cast_slice(embedding))
+    Digest(XxHash3_128::oneshot(bytemuck::cast_slice(embedding)).to_le_bytes())
 }

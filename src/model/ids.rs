@@ -313,6 +313,12 @@ text!(
     SpaceName, "space name", NAME_MAX, allows_nul: true
 );
 
+impl EpisodeId {
+    pub(super) fn reference_count(&self) -> usize {
+        Arc::strong_count(&self.0)
+    }
+}
+
 /// Name prefix of a membership space, followed by a digest.
 const MEMBERS: &str = ".consilience-members-";
 /// Name prefix of a tombstone space, followed by a digest.

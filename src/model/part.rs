@@ -5,6 +5,7 @@
 //! pattern concurrently therefore write to the same continuation.
 
 use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
 
 use super::codec::digest;
 use super::ids::{Digest, PatternId};
@@ -47,9 +48,18 @@ impl Part {
 
     /// Iterates over the values of `patterns` that belong to continuations after this part.
     pub fn later_in<T>(self, patterns: &BTreeMap<PatternId, T>) -> impl Iterator<Item = &T> {
-        let mut later = self.later_ids();
-        let bounds = later.next().zip(later.next_back()).into_iter();
-        bounds.flat_map(|(from, to)| patterns.range(from..=to).map(|(_, pattern)| pattern))
+        // Formatting the bounds takes longer than finding that no pattern is continued.
+        let first = patterns
+            .range::<str, _>((Included(PREFIX), Unbounded))
+            .next();
+        let mut bounds = None;
+        if matches!(first, Some((id, _)) if id.as_str().starts_with(PREFIX)) {
+            let mut later = self.later_ids();
+            bounds = later.next().zip(later.next_back());
+        }
+        bounds
+            .into_iter()
+            .flat_map(|(from, to)| patterns.range(from..=to).map(|(_, pattern)| pattern))
     }
 
     fn continuation_id(self) -> PatternId {

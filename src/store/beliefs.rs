@@ -1,5 +1,6 @@
 //! Reading the beliefs of a space, and applying tombstones to its stored patterns.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::inspector::Inspector;
@@ -188,8 +189,22 @@ fn other_meanings(beliefs: &BeliefSummaries) -> Vec<Vec<PatternId>> {
         let by_count = a.episode_count.cmp(&b.episode_count);
         by_count.then_with(|| a.stream_episodes().cmp(b.stream_episodes()))
     };
-    let mut citing: Vec<_> = beliefs.iter().map(Arc::as_ref).collect();
-    citing.retain(|belief| belief.episode_count > 0);
+
+    // Decode one episode of each belief, which tells most of them apart.
+    let mut by_start = BTreeMap::<_, Vec<&BeliefSummary>>::new();
+    for belief in beliefs.iter() {
+        if let Some(first) = belief.stream_episodes().next() {
+            by_start
+                .entry((belief.episode_count, first))
+                .or_default()
+                .push(belief);
+        }
+    }
+    let mut citing: Vec<_> = by_start
+        .into_values()
+        .filter(|group| group.len() > 1)
+        .flatten()
+        .collect();
     citing.sort_by(by_episodes);
     let equal = citing.chunk_by(|a, b| by_episodes(a, b).is_eq());
     let groups = equal.rev().filter(|group| group.len() > 1);

@@ -108,7 +108,13 @@ impl View {
             // This copies the map if a caller still holds an earlier snapshot.
             let patterns = Arc::make_mut(&mut self.patterns);
             let known = patterns.remove(&id).zip(growth.get(&id));
-            let grown = known.and_then(|(old, growth)| Arc::unwrap_or_clone(old).grown(growth));
+            let grown = known.and_then(|(old, growth)| {
+                let old = Arc::try_unwrap(old).unwrap_or_else(|shared| {
+                    shared.prefetch_episodes();
+                    Pattern::clone(&shared)
+                });
+                old.grown(growth)
+            });
             if let Some(belief_cache) = &mut self.belief_cache {
                 let added = grown.as_ref().map(|_| &growth[&id].added);
                 belief_cache.filter.note_change(&id, added);

@@ -3,6 +3,7 @@
 //!
 //! Lookups return indices into [`TombstoneIndex::all`], which stay valid until the next rebuild.
 
+use std::cell::LazyCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -273,8 +274,12 @@ impl TombstoneIndex {
             return related;
         }
 
-        if let Some(embedding) = pattern.meaning().map(quantize) {
-            let is_similar = |index: &usize| self.all[*index].similarity(&embedding).is_some();
+        if let Some(meaning) = pattern.meaning() {
+            let embedding = LazyCell::new(|| quantize(meaning));
+            let is_similar = |index: &usize| {
+                let tombstone = &self.all[*index];
+                !tombstone.embedding.is_empty() && tombstone.similarity(&embedding).is_some()
+            };
             related.extend((0..self.all.len()).filter(is_similar));
             return related;
         }

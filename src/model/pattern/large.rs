@@ -4,6 +4,7 @@
 //! rules of tombstones. The methods here work for both listed and packed episodes.
 
 use std::collections::BTreeSet;
+use std::hint::black_box;
 use std::sync::Arc;
 
 use itertools::Either;
@@ -47,6 +48,13 @@ impl Pattern {
             pattern.episodes = episodes;
             pattern.sources.form = EpisodeForm::Listed;
         }
+    }
+
+    /// Loads the listed episodes into the CPU cache, before they are cloned. These reads overlap,
+    /// whereas each increment of a reference count would wait for its own cache miss.
+    pub(crate) fn prefetch_episodes(&self) {
+        let counts = self.episodes.iter().map(EpisodeId::reference_count);
+        black_box(counts.sum::<usize>());
     }
 
     pub(crate) fn episode_count(&self) -> usize {

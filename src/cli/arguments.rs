@@ -384,7 +384,8 @@ pub enum Verb {
     ///
     /// If A is a dump and B a store, previews `load --restore`: compares the dump's spaces,
     /// thresholds and pins. Two stores are compared in all spaces that both have or replicate, and
-    /// a dump only in the spaces that it has. With --space, compares one space.
+    /// a dump only in the spaces that it has. With --space, compares one space, which is how to
+    /// compare the local spaces of two stores or two dumps.
     #[command(
         after_help = "The difference \"who wrote it\" means that the content is equal but came from \
                       different writes, for example after a restore."

@@ -390,6 +390,12 @@ impl SpaceName {
         is_digest(self.0.strip_prefix(REMOVED))
     }
 
+    /// Returns whether the store keeps this space for itself: it is hidden, or belongs to a feed.
+    #[doc(hidden)]
+    pub fn is_internal(&self) -> bool {
+        self.is_hidden() || self.feed_target().is_some()
+    }
+
     /// Returns whether this is an internal space that is hidden from applications.
     #[doc(hidden)]
     pub fn is_hidden(&self) -> bool {

@@ -258,8 +258,7 @@ impl Dumps<'_> {
             loaded, patterns, ..
         } in &self.selected
         {
-            let is_internal = loaded.space.is_hidden() || loaded.space.feed_target().is_some();
-            if is_internal || !existing.contains(&loaded.space) {
+            if loaded.space.is_internal() || !existing.contains(&loaded.space) {
                 continue;
             }
 

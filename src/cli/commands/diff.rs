@@ -16,7 +16,9 @@ use serde_json::{Value, json};
 
 use crate::failure::{Context, Result, ensure};
 use crate::options::Cli;
-use crate::stores::source::{is_dropped, is_dump, list_spaces, named_space, read, space};
+use crate::stores::source::{
+    is_dropped, is_dump, list_spaces, named_space, read, space, user_spaces,
+};
 use crate::ui::terminal::say;
 
 /// The pattern fields that `diff` reports by name.
@@ -88,6 +90,10 @@ pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
         );
     }
 
+    if named_space(cli).is_none() {
+        report_uncompared_local([&first, &second], &names)?;
+    }
+
     let writers = sides::writers(&first, &second)?;
     let mut rows = Vec::new();
     for (ours, theirs) in &pairs {
@@ -130,6 +136,21 @@ pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
     }
     cli.blocks(&fields, rows)?;
     ensure(is_equal, "")
+}
+
+/// Names the local spaces that were left out. They differ even between nodes that are in sync.
+fn report_uncompared_local(stores: [&Store; 2], compared: &BTreeSet<&str>) -> Result<()> {
+    let mut local = BTreeSet::new();
+    for store in stores {
+        local.extend(user_spaces(store)?);
+    }
+    local.retain(|name| name.is_local() && !compared.contains(name.as_str()));
+
+    if !local.is_empty() {
+        let names = list_spaces(&Vec::from_iter(local));
+        say!("these local spaces are compared only with --space: {names}");
+    }
+    Ok(())
 }
 
 /// Names and returns those spaces of `holder` whose patterns `other` lacks although it replicates

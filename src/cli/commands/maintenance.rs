@@ -289,8 +289,13 @@ fn review_upload(
         for content in &contents {
             // The load reports an invalid file, and uploads nothing of it.
             if let Ok(dumps) = store.read_dumps(&mut content.as_slice(), cli.space.as_deref()) {
-                let replicated = dumps.spaces().filter(|(_, to, _)| !to.is_local());
-                spaces.extend(replicated.map(|(from, ..)| format!("\"{from}\"")));
+                for (from, to, _) in dumps.spaces() {
+                    if !to.is_local() {
+                        spaces.insert(format!("\"{from}\""));
+                    } else if !to.is_internal() {
+                        say!("the local space \"{to}\" stays on this machine");
+                    }
+                }
             }
         }
         if !spaces.is_empty() {

@@ -130,13 +130,13 @@ pub fn space(cli: &Cli, store: &Store) -> Result<Space> {
     }
 }
 
-/// Names the replicated spaces that a command has left out by choosing `selected` itself.
+/// Names the spaces that a command has left out by choosing `selected` itself.
 pub fn report_other_spaces(selected: &Space, advice: &str, cli: &Cli) -> Result<()> {
     if named_space(cli).is_some() {
         return Ok(());
     }
     let store = selected.store();
-    let mut others = shared_spaces(store)?;
+    let mut others = user_spaces(store)?;
     others.retain(|name| {
         *name != selected.name()
             && !store
@@ -149,6 +149,21 @@ pub fn report_other_spaces(selected: &Space, advice: &str, cli: &Cli) -> Result<
         say!("this covers only the space \"{name}\", and leaves out {others}. {advice}");
     }
     Ok(())
+}
+
+/// Returns the replicated spaces, and the local ones that the user has created.
+pub fn user_spaces(store: &Store) -> Result<Vec<SpaceName>> {
+    let mut spaces = store.spaces()?;
+    spaces.retain(|space| !space.is_internal());
+    Ok(spaces)
+}
+
+/// Says where a change to a space takes effect.
+pub fn reach(space: &Space) -> &'static str {
+    match SpaceName::new(space.name()) {
+        Ok(name) if name.is_local() => "on this node",
+        _ => "on all nodes",
+    }
 }
 
 /// Lists the first few names, and counts the rest.
@@ -272,8 +287,7 @@ fn is_unused(space: &Space) -> bool {
 /// Tells the user which spaces are local and therefore never sync with a peer.
 pub fn report_local_spaces(store: &Store) -> Result<()> {
     let mut local = store.status_without_roots()?.spaces;
-    local.retain(|space| space.name.is_local() && space.name.feed_target().is_none());
-    local.retain(|space| !is_emptied(space) && !space.name.is_hidden());
+    local.retain(|space| space.name.is_local() && !space.name.is_internal() && !is_emptied(space));
     if !local.is_empty() {
         let names = local.iter().map(|space| &space.name).join(", ");
         say!("local spaces (names that start with a dot) are not replicated: {names}");

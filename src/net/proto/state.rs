@@ -351,7 +351,7 @@ impl State {
             Input::Saved(None, result) => {
                 let was_failing = mem::replace(&mut self.is_save_failing, result.is_err());
                 if !was_failing && let Err(error) = result {
-                    tracing::warn!(%error, "cannot save the peer list");
+                    tracing::warn!(%error, "cannot save the peers and network settings");
                 }
             }
         }

@@ -12,6 +12,7 @@ use itertools::Itertools;
 
 use crate::commands::diff::around_difference;
 use crate::failure::{Code, Result, ensure, require};
+use crate::stores::source::reach;
 use crate::ui::output::printable;
 use crate::ui::terminal::{confirm, say};
 
@@ -103,7 +104,8 @@ impl Differences {
             let count = differences.rewrites.len();
             let name = space.name();
             say!(
-                "patterns to overwrite in \"{name}\": {count}. Their later edits are lost on all nodes"
+                "patterns to overwrite in \"{name}\": {count}. Their later edits are lost {}",
+                reach(space)
             );
             ensure(
                 is_confirmed || confirm("Overwrite?")?,
@@ -244,16 +246,18 @@ fn target<'a>(dumps: &'a Dumps<'_>) -> Result<Option<&'a str>> {
     let spaces = dumps
         .spaces()
         .map(|(_, to, _)| to)
-        .filter(|space| space.feed_target().is_none());
+        .filter(|space| !space.is_internal());
     let (local, replicated): (Vec<_>, Vec<_>) = spaces.partition(|space| space.is_local());
     let count = local.len() + replicated.len();
     let why = format!("--overwrite changes one space, but the dump has {count}: add --space");
-    require(replicated.len() <= 1, Code::Usage, why)?;
 
-    Ok(match (&replicated[..], &local[..]) {
-        ([only], _) | ([], [only]) => Some(only.as_str()),
-        _ => None,
-    })
+    let candidates = if replicated.is_empty() {
+        local
+    } else {
+        replicated
+    };
+    require(candidates.len() <= 1, Code::Usage, why)?;
+    Ok(candidates.first().map(|only| only.as_str()))
 }
 
 /// Returns what a pattern shows in a field, which is what overwriting can write: all its texts, but

@@ -21,7 +21,7 @@ use crate::node::remotes;
 use crate::node::scope::{narrowed_spaces, serve_again};
 use crate::options::Cli;
 use crate::stores::client_memories::personal_store;
-use crate::stores::source::{is_dropped, open, space};
+use crate::stores::source::{is_dropped, open, reach, space};
 use crate::ui::terminal::{confirm, say};
 
 /// Precedes the question before an erasure.
@@ -79,9 +79,10 @@ fn erase_all(options: &Erase, cli: &Cli) -> Result<()> {
     let ids = ids::all(&space)?;
     let trash = space.trash().list()?;
     say!(
-        "this erases all that space \"{}\" has held, on all nodes: its patterns ({} here), its \
+        "this erases all that space \"{}\" has held, {}: its patterns ({} here), its \
          trash ({}), and everything that was removed earlier, even with --forever",
         space.name(),
+        reach(&space),
         ids.len(),
         trash.len()
     );

@@ -4,7 +4,6 @@
 //! The lookup runs after the command, whether that has succeeded or not, and only prints messages.
 
 use consilience::{PatternId, Space, Store};
-use consilience_memory::support::store::shared_spaces;
 use consilience_memory::support::text::quoted;
 use consilience_memory::{ErrorKind, Kind, Memory, Source};
 use itertools::Itertools;
@@ -12,7 +11,7 @@ use itertools::Itertools;
 use crate::failure::Result;
 use crate::options::Cli;
 use crate::stores::selected::{as_shared, open_to_read};
-use crate::stores::source::space;
+use crate::stores::source::{space, user_spaces};
 use crate::ui::terminal::say;
 
 /// The arguments of the command that changes the matches in a space, if there are any.
@@ -58,7 +57,7 @@ fn report_sources(store: &Store, cli: &Cli, find: impl Fn(&Source) -> Found) -> 
     let mut reader = open_to_read(store, cli).unwrap_or_default();
     if cli.space.is_none() && matches!(as_shared(store, cli), Ok(None)) {
         let selected = space(cli, store).ok();
-        let names = shared_spaces(store).unwrap_or_default();
+        let names = user_spaces(store).unwrap_or_default();
         for other in names.iter().flat_map(|name| store.existing_space(name)) {
             if Some(other.name()) != selected.as_ref().map(Space::name) {
                 reader.add(Source::personal(Memory::new(other)));

@@ -142,3 +142,24 @@ fn conflicts_names_the_overlaps_that_the_metric_counts() {
     );
     assert_eq!(ok(&a, &["conflicts", "--json"]), "");
 }
+
+#[test]
+fn commands_name_the_local_spaces_that_they_leave_out() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path();
+    let path = store.to_str().unwrap();
+    for space in ["--space=default", "--space=.private"] {
+        ok(store, &[space, "remember", "Likes tea", "--about", "Ada"]);
+    }
+
+    for command in [
+        &["dump"][..],
+        &["root"],
+        &["diff", path, path],
+        &["remove", "--about", "Ada", "--erase", "--yes"],
+    ] {
+        assert!(fails(store, 0, command).contains(".private"), "{command:?}");
+    }
+    let erase = ["--space=.private", "erase", "--all", "--yes"];
+    assert!(fails(store, 0, &erase).contains("has held, on this node:"));
+}

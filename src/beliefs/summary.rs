@@ -116,7 +116,11 @@ impl BeliefSummary {
         for part in &mut parts {
             part.retain_quotes(|episode| cites(&members, episode));
         }
-        let mut pattern = Pattern::combine(parts.iter())?;
+        let mut pattern = if parts.len() == 1 {
+            parts.pop()?
+        } else {
+            Pattern::combine(parts.iter())?
+        };
         pattern.id = id.clone();
         pattern.episodes = sample(&members, earlier)?;
 

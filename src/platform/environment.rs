@@ -19,6 +19,8 @@ pub enum Limit {
     Block,
     /// The episodes above which a pattern is packed in memory, and has none in the search index.
     LargePattern,
+    /// The packed episodes above which a chunk of them is split.
+    PackedChunk,
     /// The episodes after which a feed starts a continuation.
     Continuation,
     /// The bytes of large patterns above which closing does not copy the index.

@@ -53,6 +53,7 @@ impl Environment for SharedMachine {
             Limit::Block => 40,
             Limit::Continuation => 4,
             Limit::LargePattern => 1,
+            Limit::PackedChunk => 2,
             Limit::CopiedIndex => 300,
             Limit::Page => 3,
         };

@@ -3,15 +3,17 @@
 //! Ids are grouped by length. Each group has a **template**, which says for each position whether
 //! all ids have the same byte there, a lowercase hexadecimal digit, or any byte. A **record** holds
 //! the 0, 4 or 8 bits of each position. That is lossless and preserves the order, so a group is one
-//! sorted array of records of equal width. An id that does not fit widens the template.
+//! sorted set of records of equal width. An id that does not fit widens the template.
 
-use std::cmp::Ordering;
+mod records;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
 use itertools::{EitherOrBoth, Itertools};
 
+use self::records::Records;
 use crate::model::ids::{EpisodeId, NAME_MAX};
 
 const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
@@ -28,9 +30,7 @@ pub struct PackedEpisodes {
 #[derive(PartialEq)]
 struct Group {
     template: Vec<Slot>,
-    /// The bytes of one record, at least 1.
-    width: usize,
-    records: Vec<u8>,
+    records: Records,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -41,7 +41,7 @@ enum Slot {
 }
 
 impl PackedEpisodes {
-    /// Adds episodes, which may be present already. Copies the groups that they belong to.
+    /// Adds episodes, which may be present already.
     pub fn extend(&mut self, episodes: &BTreeSet<EpisodeId>) {
         let mut by_length = BTreeMap::<usize, Vec<&str>>::new();
         for id in episodes.iter().map(EpisodeId::as_str) {
@@ -57,14 +57,14 @@ impl PackedEpisodes {
     }
 
     pub fn len(&self) -> usize {
-        self.groups().map(|group| group.records().len()).sum()
+        self.groups().map(|group| group.records.len()).sum()
     }
 
     pub fn contains(&self, id: &str) -> bool {
         let Some(group) = self.by_length.get(&id.len()) else {
             return false;
         };
-        matches!(group.encode(id, &mut [0; NAME_MAX]), Some(record) if group.search(record).is_ok())
+        matches!(group.encode(id, &mut [0; NAME_MAX]), Some(record) if group.records.contains(record))
     }
 
     /// Iterates in ascending order.
@@ -87,9 +87,10 @@ impl PackedEpisodes {
                 .both()
                 .filter(|(new, old)| new.template == old.template)?;
             let pairs = new
-                .records()
+                .records
+                .iter()
                 .rev()
-                .merge_join_by(old.records().rev(), |a, b| b.cmp(a));
+                .merge_join_by(old.records.iter().rev(), |a, b| b.cmp(a));
             for pair in pairs.take(count) {
                 match pair {
                     EitherOrBoth::Both(..) => {}
@@ -106,7 +107,8 @@ impl PackedEpisodes {
         let mut buffer = [0; NAME_MAX];
         self.groups().any(|group| {
             group
-                .records()
+                .records
+                .iter()
                 .any(|record| test(group.decode(record, &mut buffer)))
         })
     }
@@ -117,7 +119,10 @@ impl PackedEpisodes {
         for (length, group) in &self.by_length {
             match other.by_length.get(length) {
                 Some(theirs) if theirs.template == group.template => {
-                    let pairs = group.records().merge_join_by(theirs.records(), Ord::cmp);
+                    let pairs = group
+                        .records
+                        .iter()
+                        .merge_join_by(theirs.records.iter(), Ord::cmp);
                     let records = pairs.filter_map(EitherOrBoth::just_left);
                     missing.extend(records.map(|record| group.id(record)));
                 }
@@ -151,32 +156,22 @@ impl Group {
         let bits: usize = template.iter().map(|slot| slot.bits()).sum();
         let empty = Self {
             template,
-            width: bits.div_ceil(8).max(1),
-            records: Vec::new(),
+            records: Records::new(bits.div_ceil(8).max(1)),
         };
         empty.with(ids).expect("the template fits all ids")
     }
 
     /// Returns a copy with further sorted `ids`, or `None` if one does not fit the template.
     fn with(&self, ids: &[&str]) -> Option<Self> {
-        debug_assert!(ids.is_sorted_by(|a, b| a < b));
-        let mut records = Vec::with_capacity(self.records.len() + ids.len() * self.width);
+        let mut new = Vec::with_capacity(ids.len() * self.records.width());
         let mut buffer = [0; NAME_MAX];
-        let mut copied = 0;
         for id in ids {
-            let record = self.encode(id, &mut buffer)?;
-            if let Err(index) = self.search(record) {
-                records.extend_from_slice(&self.records[copied..index * self.width]);
-                records.extend_from_slice(record);
-                copied = index * self.width;
-            }
+            new.extend_from_slice(self.encode(id, &mut buffer)?);
         }
-        records.extend_from_slice(&self.records[copied..]);
 
         Some(Self {
             template: self.template.clone(),
-            width: self.width,
-            records,
+            records: self.records.with(&new),
         })
     }
 
@@ -187,36 +182,18 @@ impl Group {
         Self::new(&all.dedup().collect_vec())
     }
 
-    fn records(&self) -> std::slice::ChunksExact<'_, u8> {
-        self.records.chunks_exact(self.width)
-    }
-
     fn ids(&self) -> impl DoubleEndedIterator<Item = EpisodeId> {
-        self.records().map(|record| self.id(record))
+        self.records.iter().map(|record| self.id(record))
     }
 
     fn id(&self, record: &[u8]) -> EpisodeId {
         EpisodeId::new(self.decode(record, &mut [0; NAME_MAX])).expect("only ids are packed")
     }
 
-    /// Like [`slice::binary_search`].
-    fn search(&self, record: &[u8]) -> Result<usize, usize> {
-        let (mut start, mut end) = (0, self.records().len());
-        while start < end {
-            let middle = usize::midpoint(start, end);
-            match self.records[middle * self.width..][..self.width].cmp(record) {
-                Ordering::Less => start = middle + 1,
-                Ordering::Equal => return Ok(middle),
-                Ordering::Greater => end = middle,
-            }
-        }
-        Err(start)
-    }
-
     /// Returns the record of an id, or `None` if it does not fit the template.
     fn encode<'a>(&self, id: &str, buffer: &'a mut Buffer) -> Option<&'a [u8]> {
         debug_assert_eq!(id.len(), self.template.len());
-        let record = &mut buffer[..self.width];
+        let record = &mut buffer[..self.records.width()];
         record.fill(0);
         let mut bits = 0;
         let mut push = |nibble: u8| {
@@ -370,6 +347,6 @@ mod tests {
         for _ in 0..100 {
             packed.extend(&[any_id(&mut random, 1)].into());
         }
-        assert_eq!(packed.by_length[&36].records.capacity(), 1600);
+        assert_eq!(packed.by_length[&36].records.iter().flatten().count(), 1600);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use super::filter::BeliefFilter;
 use super::groups::Groups;
@@ -89,6 +89,8 @@ pub struct BeliefCache {
     pub changed: BTreeSet<PatternId>,
     /// Leaders whose group has changed since `beliefs` was built.
     pub dirty_leaders: BTreeSet<PatternId>,
+    /// Alive while a report is storing patterns that it has already added to `groups`.
+    pub storing: Weak<()>,
 }
 
 impl BeliefCache {
@@ -106,6 +108,7 @@ impl BeliefCache {
             filter: BeliefFilter::default(),
             changed: patterns.keys().cloned().collect(),
             dirty_leaders: BTreeSet::new(),
+            storing: Weak::new(),
         }
     }
 

@@ -52,6 +52,7 @@ impl Run<'_> {
         tombstone_index.put_backlog_first(&mut checked);
         let mut ignored = IgnoredFields::new();
         let own_replica = space.store.incarnations()?.replica;
+        let storing = Arc::new(());
         let changes = space.with_beliefs(|patterns, belief_cache| {
             let related = belief_cache.filter.related(patterns, tombstone_index);
             let mut assignments = Assignments {
@@ -67,6 +68,9 @@ impl Run<'_> {
             assignments.add_repeated(repeated);
             let unassigned = assignments.assign_by_id(checked, &belief_cache.groups);
             let dirty_leaders = assignments.assign_by_search(unassigned, &mut belief_cache.groups);
+            if !dirty_leaders.is_empty() {
+                belief_cache.storing = Arc::downgrade(&storing);
+            }
             belief_cache.dirty_leaders.extend(dirty_leaders);
 
             let changes = assignments.changes(own_replica, &belief_cache.groups);

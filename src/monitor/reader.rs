@@ -151,7 +151,7 @@ impl Reader {
                 if !space.exists()? {
                     return self.store.check_not_dropping(&name).map(|()| false);
                 }
-                if start.elapsed() < COUNT_TIME_MAX {
+                if start.elapsed() < COUNT_TIME_MAX && !space.is_storing_new_patterns() {
                     counts.update(&space)?;
                 }
                 space.call(Call::awaits_tombstones)

@@ -38,6 +38,15 @@ impl Space {
         self.with_view(Episodes::Listed, |view| view.patterns.clone())
     }
 
+    /// Whether a report is storing new patterns. A read of the beliefs would take those that are
+    /// still missing out of their groups, and the next read would have to cluster them again.
+    pub(crate) fn is_storing_new_patterns(&self) -> bool {
+        let Some(view) = lock(self.store.views()).get(&self.name).cloned() else {
+            return false;
+        };
+        matches!(&lock(&view).belief_cache, Some(cache) if cache.storing.strong_count() > 0)
+    }
+
     /// Updates the cached view and calls `read` on it while holding its lock.
     pub(super) fn with_view<T>(
         &self,

@@ -48,7 +48,7 @@ impl BeliefFilter {
     /// Notes a change to a pattern for the next update. If an engine has only `added` episodes, the
     /// others need not be compared with the erased ones again.
     pub fn note_change(&mut self, id: &PatternId, added: Option<&BTreeSet<EpisodeId>>) {
-        let is_erased = |episode| self.index.erased().contains(episode);
+        let is_erased = |episode| self.index.erased().excludes(episode);
         if added.is_none_or(|added| added.iter().any(is_erased)) {
             self.unchecked.insert(id.clone());
         }

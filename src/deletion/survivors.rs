@@ -141,6 +141,9 @@ impl Lookup<'_> {
             changes.iter().map(|change| change.pattern()).collect();
         let mut related = Related::new();
         let mut updates = Vec::new();
+        for id in &affected {
+            updates.extend(self.tombstones.clear_unmatched(id));
+        }
         for change in changes {
             let Some(pattern) = self.writer.get_readable(self.space, change.pattern())? else {
                 continue;
@@ -149,6 +152,9 @@ impl Lookup<'_> {
                 updates.extend(self.tombstones.start_rounds(&pattern));
             }
             let Some(embedding) = pattern.meaning() else {
+                if self.tombstones.erased().has_lost_description(&pattern) {
+                    updates.extend(self.unmatched(change, pattern)?);
+                }
                 continue;
             };
 
@@ -170,6 +176,27 @@ impl Lookup<'_> {
             ));
         }
         Ok(updates)
+    }
+
+    /// Returns the tombstone updates for a change to a pattern that has lost its embedding.
+    fn unmatched(&self, change: &Change, pattern: Pattern) -> Result<Vec<Change>> {
+        let episodes = match change {
+            Change::Retract(_, episodes) => &pattern.episodes & episodes,
+            _ => pattern.episodes,
+        };
+        let mut others = self.search.citing(self.space, &episodes)?;
+        others.retain(|id| *id != pattern.id);
+        if others.len() >= SURVIVORS_MAX {
+            return Ok(Vec::new());
+        }
+
+        let mut citing = Vec::new();
+        for id in others {
+            citing.extend(self.writer.get_readable(self.space, &id)?);
+        }
+        Ok(self
+            .tombstones
+            .record_unmatched(&pattern.id, &episodes, &citing))
     }
 
     /// Returns the patterns that may have the same meaning as `embedding`, except for `excluded`.

@@ -181,15 +181,15 @@ impl Tenant {
         tombstones: &TombstoneIndex,
     ) -> Observation {
         let needs_quote = self.0.shared.quotes_episodes && found.text.is_none();
-        let is_deleted =
-            |id| matches!(EpisodeId::new(id), Ok(id) if tombstones.erased().contains(&id));
+        let is_excluded =
+            |id| matches!(EpisodeId::new(id), Ok(id) if tombstones.erased().excludes(&id));
         let mut quote = None;
         for id in &found.episodes {
             let Some((time, words)) = episode(id) else {
                 continue;
             };
             found.episode_times.push((id.clone(), time));
-            if needs_quote && !is_deleted(id) {
+            if needs_quote && !is_excluded(id) {
                 // A removed belief returns with only its newest episodes.
                 quote = quote.max(Some((time, id.clone(), words)));
             }

@@ -394,7 +394,8 @@ impl Trash<'_> {
 
     /// Lists the removed patterns that engines still report, ordered by the amount of new evidence,
     /// largest first. They stay suppressed until most of their evidence is new. Patterns that have
-    /// returned, under any id, are not included. Those that were removed forever always are.
+    /// returned, under any id, are not included. Those that were removed forever always are. So is
+    /// a pattern without an embedding whose episodes are kept out of all other patterns.
     pub fn suppressed(&self) -> Result<Vec<HeldBack>> {
         let index = self.space.tombstone_index()?;
         let mut statuses = self.statuses(&index)?;
@@ -406,7 +407,7 @@ impl Trash<'_> {
             let (is_reported, reported_label) = match statuses.remove(&pattern.id) {
                 Some(Status::Returned) => continue,
                 Some(Status::Hidden(label)) => (true, label),
-                None => (record.is_forever || !record.reported.is_empty(), None),
+                None => (record.suppresses_reports(), None),
             };
             let first = HeldBack {
                 label: real_label(&pattern).cloned().or(reported_label),
@@ -453,9 +454,9 @@ impl Trash<'_> {
 
         // A pattern that was removed without `put` can only be restored if an engine has reported
         // it since.
-        let is_listed = removal.iter().any(|(record, _)| {
-            record.kept.is_some() || record.is_forever || !record.reported.is_empty()
-        });
+        let is_listed = removal
+            .iter()
+            .any(|(record, _)| record.kept.is_some() || record.suppresses_reports());
         if !is_listed && !self.hides_any(&id)? {
             return Ok(false);
         }

@@ -182,15 +182,15 @@ impl Entry {
 }
 
 impl Erased {
-    /// Hides the erased episodes of an [affected](Self::affects) pattern. If it has no others, also
-    /// hides what else engines have written.
+    /// Hides the excluded episodes of an [affected](Self::affects) pattern. If it has no others,
+    /// also hides what else engines have written.
     pub fn hide(&self, pattern: &Pattern, overrides: &mut Overrides) {
         let visible = overrides
             .entry(pattern.id.clone())
             .or_insert_with(|| Some(Arc::new(pattern.clone())));
         if let Some(remainder) = visible {
             let remainder = Arc::make_mut(remainder);
-            remainder.retain_quotes(|episode| !self.contains(&episode));
+            remainder.retain_quotes(|episode| !self.excludes_from(&pattern.id, &episode));
             let episodes = &mut remainder.episodes;
             episodes.retain(|episode| !self.is_readded(pattern, episode));
             if episodes.is_empty() && !pattern.sources.has_manual_writes {

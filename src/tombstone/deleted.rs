@@ -103,13 +103,17 @@ impl Erased {
     }
 
     /// Whether a pattern is what an engine's concurrent write has left of an erased or baseless
-    /// one. It then has no description other than a quote.
+    /// one.
     pub fn is_remainder(&self, pattern: &Pattern) -> bool {
+        !pattern.sources.has_manual_writes && self.has_lost_description(pattern)
+    }
+
+    /// Whether an erasure or a deletion has left a pattern with no description other than a quote.
+    pub fn has_lost_description(&self, pattern: &Pattern) -> bool {
         pattern.embedding.is_none()
             && pattern.label.is_none()
             && pattern.metadata.is_none()
             && pattern.texts().all(|text| Quote::parse(text).is_some())
-            && !pattern.sources.has_manual_writes
             && (self.is_thinned(&pattern.id) || self.is_stripped(&pattern.id))
     }
 

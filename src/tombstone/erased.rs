@@ -10,6 +10,7 @@ use std::ops::Bound;
 use super::content::cite;
 use super::marker::{ERASED_PREFIX, Marker, id_digest, is_marker, nonce_text, salted, to_episodes};
 use super::record::Tombstone;
+use super::unmatched::Unmatched;
 use crate::model::{
     Change, Digest, EPISODES_MAX, EpisodeId, Invalid, Pattern, PatternId, Snapshot,
 };
@@ -23,7 +24,11 @@ const MARKERS_MAX: usize = EPISODES_MAX / 4;
 /// erasure, writes them anyway, readers of beliefs hide them. Patterns that cited them at the time
 /// of the erasure are exempt from that, because the user has not named those.
 #[derive(Default)]
-pub struct Erased(BTreeMap<PatternId, Sentinel>);
+pub struct Erased {
+    sentinels: BTreeMap<PatternId, Sentinel>,
+    /// Further episodes that are dropped and hidden in the same way. Only an index has them.
+    pub(super) unmatched: Unmatched,
+}
 
 #[derive(Default)]
 struct Sentinel {
@@ -56,7 +61,7 @@ impl Erased {
             .map(|(_, pattern)| pattern)
             .take_while(|pattern| pattern.id.as_str().starts_with(ERASED_PREFIX))
         {
-            let sentinel = erased.0.entry(pattern.id.clone()).or_default();
+            let sentinel = erased.sentinels.entry(pattern.id.clone()).or_default();
             for marker in pattern.episodes.iter().filter_map(Marker::parse) {
                 match marker {
                     Marker::Erased(episode) => sentinel.episodes.extend([episode]),
@@ -68,7 +73,7 @@ impl Erased {
                 }
             }
         }
-        erased.0.retain(|_, sentinel| sentinel.len() > 0);
+        erased.sentinels.retain(|_, sentinel| sentinel.len() > 0);
         erased
     }
 
@@ -79,7 +84,10 @@ impl Erased {
 
     /// The number of digests of deleted episodes, which only grows.
     pub fn deleted_count(&self) -> usize {
-        self.0.values().map(|sentinel| sentinel.deleted.len()).sum()
+        self.sentinels
+            .values()
+            .map(|sentinel| sentinel.deleted.len())
+            .sum()
     }
 
     pub(super) fn is_thinned(&self, pattern: &PatternId) -> bool {
@@ -92,48 +100,59 @@ impl Erased {
 
     /// Whether nothing was erased or deleted.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.sentinels.is_empty()
     }
 
     fn has(&self, digests: fn(&Sentinel) -> &BTreeSet<Digest>, id: &str) -> bool {
-        self.0.iter().any(|(salt, sentinel)| {
+        self.sentinels.iter().any(|(salt, sentinel)| {
             !digests(sentinel).is_empty() && digests(sentinel).contains(&salted(salt, &id))
         })
     }
 
     /// Whether `episode` was erased.
     pub fn contains(&self, episode: &impl AsRef<str>) -> bool {
-        if self.0.is_empty() {
+        if self.sentinels.is_empty() {
             return false;
         }
         let retraction = retraction_of(episode);
-        self.0.iter().any(|(salt, sentinel)| {
+        self.sentinels.iter().any(|(salt, sentinel)| {
             sentinel.episodes.contains(&salted(salt, episode))
                 || sentinel.episodes.contains(&salted(salt, &retraction))
         })
+    }
+
+    /// Whether engines may not add `episode` to any pattern, because it is erased or unmatched.
+    pub fn excludes(&self, episode: &impl AsRef<str>) -> bool {
+        self.contains(episode) || self.unmatched.contains(episode)
+    }
+
+    /// Whether `episode` is excluded, and `pattern` is not exempt from that.
+    pub(super) fn excludes_from(&self, pattern: &PatternId, episode: &impl AsRef<str>) -> bool {
+        self.contains(episode) && !self.is_exempt(pattern)
+            || self.unmatched.is_new_in(pattern, episode)
     }
 
     fn is_exempt(&self, pattern: &PatternId) -> bool {
         self.has(|sentinel| &sentinel.exempt, pattern.as_str())
     }
 
-    /// Drops the erased episodes of a report. Returns `false` if it had only such episodes, in
+    /// Drops the excluded episodes of a report. Returns `false` if it had only such episodes, in
     /// which case nothing of the report may be stored.
     pub fn filter(&self, episodes: &mut Vec<impl AsRef<str>>) -> bool {
         let had_none = episodes.is_empty();
-        episodes.retain(|episode| !self.contains(episode));
+        episodes.retain(|episode| !self.excludes(episode));
         had_none || !episodes.is_empty()
     }
 
-    /// Whether engines have added erased episodes to a stored pattern.
+    /// Whether engines have added excluded episodes to a stored pattern.
     pub fn affects(&self, pattern: &Pattern) -> bool {
-        !self.0.is_empty()
-            && pattern.any_episode(|episode| self.is_readded(pattern, &episode))
-            && !self.is_exempt(&pattern.id)
+        let may_apply =
+            !self.is_empty() && !self.is_exempt(&pattern.id) || !self.unmatched.is_empty();
+        may_apply && pattern.any_episode(|episode| self.is_readded(pattern, &episode))
     }
 
     pub(super) fn is_readded(&self, pattern: &Pattern, episode: &impl AsRef<str>) -> bool {
-        !pattern.sources.is_cited_manually(episode) && self.contains(episode)
+        !pattern.sources.is_cited_manually(episode) && self.excludes_from(&pattern.id, episode)
     }
 
     /// Whether a pattern that stays must be exempted from the erasure of `episodes`.
@@ -158,7 +177,7 @@ impl Erased {
         nonce: u64,
     ) -> Result<Vec<Change>, Invalid> {
         let mut updates = Vec::new();
-        for (salt, sentinel) in &self.0 {
+        for (salt, sentinel) in &self.sentinels {
             let ended = patterns
                 .iter()
                 .map(|id| salted(salt, id))
@@ -190,7 +209,7 @@ impl Erased {
         mut nonce: u64,
     ) -> Result<Vec<Change>, Invalid> {
         let mut updates = Vec::new();
-        let mut sentinels = self.0.iter().rev();
+        let mut sentinels = self.sentinels.iter().rev();
         let mut markers = markers.iter();
         while markers.len() > 0 {
             nonce = nonce.wrapping_add(1);

@@ -15,6 +15,7 @@ use super::erased::Erased;
 use super::marker::{BY_MEANING, ERASED_PREFIX, id_digest};
 use super::record::Tombstone;
 use super::threshold::Threshold;
+use super::unmatched::Unmatched;
 use crate::model::similarity::{Neighbor, cosine_to_dot, quantize, similarity};
 use crate::model::{self, Change, Digest, EpisodeId, Part, Pattern, PatternId, Snapshot};
 
@@ -110,11 +111,14 @@ impl TombstoneIndex {
             .iter()
             .positions(|entry| is_forever(&entry.record))
             .collect();
-        if changed
+        let unmatched = Unmatched::new(self.all.iter().map(|entry| &entry.record));
+        let has_new_sentinels = changed
             .iter()
-            .any(|id| id.as_str().starts_with(ERASED_PREFIX))
-        {
-            self.erased = Arc::new(snapshot.as_ref().map(Erased::read).unwrap_or_default());
+            .any(|id| id.as_str().starts_with(ERASED_PREFIX));
+        if has_new_sentinels || unmatched != self.erased.unmatched {
+            let mut erased = snapshot.as_ref().map(Erased::read).unwrap_or_default();
+            erased.unmatched = unmatched;
+            self.erased = Arc::new(erased);
         }
         self.snapshot = snapshot;
         changed
@@ -365,15 +369,15 @@ impl TombstoneIndex {
         similar
     }
 
-    /// Returns `true` if the episode was erased, or was retracted from this pattern or one with the
-    /// same meaning.
+    /// Returns `true` if the episode is [excluded](Erased::excludes), or was retracted from this
+    /// pattern or one with the same meaning.
     pub fn is_retracted(
         &self,
         episode: &EpisodeId,
         id: &PatternId,
         embedding: Option<&[f32]>,
     ) -> bool {
-        if self.erased.contains(episode) {
+        if self.erased.excludes(episode) {
             return true;
         }
         if self.by_retracted.is_empty() {

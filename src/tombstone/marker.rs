@@ -122,6 +122,8 @@ pub enum Marker<'a> {
     /// A pattern, which may be the tombstone's own, cited an episode when that was retracted. The
     /// digest is that of the episode, [`salted`] with the id of the pattern.
     Citation(Digest),
+    /// The pattern had lost its embedding when this episode was removed or retracted.
+    Unmatched(Digest),
     /// A feed has undone this similar pattern because of the tombstone.
     Undone(Digest),
     /// The tombstone keeps the content of the pattern.
@@ -211,6 +213,7 @@ impl<'a> Marker<'a> {
             ("left", _) => Self::Survivor(value.parse().ok()?),
             ("citing", _) => Self::CitingSurvivor(value.parse().ok()?),
             ("citation", _) => Self::Citation(value.parse().ok()?),
+            ("unmatched", _) => Self::Unmatched(value.parse().ok()?),
             ("undone", _) => Self::Undone(value.parse().ok()?),
             ("kept", "without-embedding") => Self::KeptWithoutEmbedding,
             ("kept", "label") => Self::KeptLabel,
@@ -280,6 +283,7 @@ impl fmt::Display for Marker<'_> {
             Self::Survivor(pattern) => write!(f, "left-{pattern}"),
             Self::CitingSurvivor(pattern) => write!(f, "citing-{pattern}"),
             Self::Citation(digest) => write!(f, "citation-{digest}"),
+            Self::Unmatched(episode) => write!(f, "unmatched-{episode}"),
             Self::Undone(pattern) => write!(f, "undone-{pattern}"),
             Self::Kept { at, by } => write!(f, "kept-{at} {by}"),
             Self::KeptWithoutEmbedding => write!(f, "kept-without-embedding"),
@@ -354,6 +358,7 @@ mod tests {
             (Marker::Survivor(id), "left-ID"),
             (Marker::CitingSurvivor(id), "citing-ID"),
             (Marker::Citation(id), "citation-ID"),
+            (Marker::Unmatched(id), "unmatched-ID"),
             (Marker::Undone(id), "undone-ID"),
             (Marker::Kept { at: 7, by: "a-b c" }, "kept-7 a-b c"),
             (Marker::KeptWithoutEmbedding, "kept-without-embedding"),

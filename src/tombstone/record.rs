@@ -52,6 +52,8 @@ pub struct Tombstone {
     pub citing_survivors: BTreeSet<Digest>,
     /// Which of `citing_survivors` cited which retracted episode: see [`Marker::Citation`].
     pub(super) citations: BTreeSet<Digest>,
+    /// Digests of the episodes that were taken from the pattern after it had lost its embedding.
+    pub(super) unmatched: BTreeSet<Digest>,
     /// Id digests of the similar patterns that feeds have undone because of this tombstone. A
     /// concurrent write can keep such a pattern alive without its embedding, and then only its id
     /// shows that it is covered.
@@ -109,6 +111,7 @@ impl Tombstone {
                 Marker::Survivor(pattern) => tombstone.survivors.extend([pattern]),
                 Marker::CitingSurvivor(pattern) => tombstone.citing_survivors.extend([pattern]),
                 Marker::Citation(digest) => tombstone.citations.extend([digest]),
+                Marker::Unmatched(episode) => tombstone.unmatched.extend([episode]),
                 Marker::Undone(pattern) => tombstone.undone.extend([pattern]),
                 Marker::Kept { at, by } => {
                     tombstone.kept = tombstone.kept.take().max(Some((at, by.into())));
@@ -256,6 +259,11 @@ impl Tombstone {
         self.kept.as_ref().is_some_and(|(deleted_at, _)| {
             Duration::from_millis(now.saturating_sub(*deleted_at)) > RETENTION
         })
+    }
+
+    /// Whether engines have reported the pattern since its removal, or may have without a record.
+    pub fn suppresses_reports(&self) -> bool {
+        !self.reported.is_empty() || self.is_forever || !self.unmatched.is_empty()
     }
 
     /// Whether the tombstone keeps engines from restoring the pattern (rule 1).

@@ -24,7 +24,7 @@ const CONTINUATIONS_AHEAD: usize = 2;
 const GROWING_EPISODES: usize = 1024;
 /// Citations are recorded only up to this size of a tombstone, which leaves its capacity to the
 /// retractions themselves.
-const SIZE_MAX_FOR_CITATIONS: usize = EPISODES_MAX / 4;
+pub(super) const SIZE_MAX_FOR_CITATIONS: usize = EPISODES_MAX / 4;
 
 impl TombstoneIndex {
     /// Returns the active tombstones that cover a stored pattern.

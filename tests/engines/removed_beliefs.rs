@@ -3,6 +3,7 @@
 
 mod continued;
 mod lasting;
+mod without_embedding;
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -147,3 +147,33 @@ fn a_pattern_disappears_with_its_last_episode_on_a_full_disk() {
         ],
     );
 }
+
+#[test]
+fn an_episode_that_is_retracted_from_a_pattern_without_an_embedding_does_not_return() {
+    run(
+        34_058_756,
+        &[
+            (0, 0, Learn(0)),
+            (2, 0, Forget(3)),
+            (1, 0, Overhear(17)),
+            (2, 0, Pull(1)),
+            (1, 0, Learn(0)),
+            (2, 0, Retract(59)),
+            (1, 1, Pull(2)),
+            (1, 0, Retract(41)),
+        ],
+    );
+    run(
+        335_342_265,
+        &[
+            (0, 0, Learn(0)),
+            (1, 0, Overhear(18)),
+            (2, 0, Pull(1)),
+            (0, 0, Pull(2)),
+            (0, 0, EraseBelief(0)),
+            (2, 0, Learn(0)),
+            (0, 0, Pull(2)),
+            (0, 0, Retract(20)),
+        ],
+    );
+}

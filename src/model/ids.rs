@@ -68,8 +68,12 @@ pub struct ReplicaId(pub u64);
 
 /// The tag in the top 16 bits of a replica id that is derived from a name.
 const NAMED: u64 = 0x4e4d;
-/// The tag of the random id that a store uses while a clone has its name.
+/// The tag of the id that a store uses while a clone has its name.
 const YIELDED: u64 = NAMED + 1;
+/// The bits that a yielded id keeps of the named one. Earlier versions chose them at random too.
+const NAME_BITS: u64 = 0xffff_ff00_0000;
+/// The bits that tell the yielded ids of one name apart.
+const CLONE_BITS: u64 = 0xff_ffff;
 
 impl ReplicaId {
     /// Creates an id from a random number.
@@ -91,10 +95,17 @@ impl ReplicaId {
     /// Creates the id that a clone with this one takes when it separates.
     pub(crate) fn separated(self, random: Self) -> Self {
         if self.has_namesakes() {
-            Self(YIELDED << 48 | random.0 >> 16)
+            Self(YIELDED << 48 | self.0 & NAME_BITS | random.0 & CLONE_BITS)
         } else {
             random
         }
+    }
+
+    /// If the store has yielded its replica name, returns a narrow range with the id of that name.
+    #[cfg(feature = "net")]
+    pub(crate) fn yielded_name(self) -> Option<std::ops::RangeInclusive<Self>> {
+        let first = NAMED << 48 | self.0 & NAME_BITS;
+        (self.0 >> 48 == YIELDED).then_some(Self(first)..=Self(first | CLONE_BITS))
     }
 
     /// Whether the store has a replica name, or has yielded it.

@@ -1,8 +1,8 @@
 //! Forgets a node once another one has taken its place, for example with an empty disk.
 //!
-//! A successor has the replica id of the node, or has its name and itself listens at its address.
-//! That is evidence and no proof, so each node decides for itself and leaves the member list alone.
-//! A connection or a new heartbeat undoes a wrong decision.
+//! A successor has the replica id or the replica name of the node, or has its name and itself
+//! listens at its address. That is evidence and no proof, so each node decides for itself and
+//! leaves the member list alone. A connection or a new heartbeat undoes a wrong decision.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -107,7 +107,11 @@ impl Replacements {
         for node in nodes.iter().filter(|node| may_be_gone(node, cluster)) {
             let outlives = |other: &Successor<'_>| self.outlives(*other, node, cluster, now);
             let same_replica = node.replica().and_then(|id| by_replica.get(&id));
-            let has_replica = same_replica.into_iter().flatten().any(outlives);
+            let mut has_replica = same_replica.into_iter().flatten().any(outlives);
+            // A node can stop before it has its replica name back, or before its peers know that.
+            if let Some(ids) = node.replica().and_then(ReplicaId::yielded_name) {
+                has_replica |= by_replica.range(ids).flat_map(|(_, all)| all).any(outlives);
+            }
 
             // A name that several nodes share, such as that of their host, identifies none.
             let namesakes = by_name.get(node.name()).into_iter().flatten();

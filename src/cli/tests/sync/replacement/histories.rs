@@ -103,6 +103,21 @@ fn report(disk: &Path, episode: &str, confidence: f64) {
 }
 
 impl History {
+    fn new(seed: u64) -> Self {
+        let mut history = Self {
+            nodes: Vec::new(),
+            directory: tempfile::tempdir().unwrap(),
+            random: Rng::with_seed(seed),
+            disks: 0,
+            confidence: 1.0,
+            episodes: BTreeSet::new(),
+        };
+        for name in NAMES {
+            history.start_empty(name);
+        }
+        history
+    }
+
     fn new_disk(&mut self) -> PathBuf {
         self.disks += 1;
         self.directory.path().join(format!("disk-{}", self.disks))
@@ -182,6 +197,10 @@ impl History {
             let episodes: BTreeSet<_> = belief.episodes.iter().map(ToString::to_string).collect();
             assert_eq!(episodes, self.episodes, "{name}");
         }
+        self.wait_until_predecessors_are_forgotten();
+    }
+
+    fn wait_until_predecessors_are_forgotten(&self) {
         for node in &self.nodes {
             let listed = || node.store.cluster().peers().unwrap().len();
             until("predecessors are forgotten", || {
@@ -280,18 +299,25 @@ fn a_confidence_counts_one_opinion_for_each_running_node() {
     seeds(1, 1).for_each(run_history);
 }
 
+#[test]
+fn a_node_that_stops_before_it_has_its_name_back_is_forgotten() {
+    let mut history = History::new(1);
+    history.start_empty(NAMES[2]);
+    history.sync();
+    let yielded = Some(history.nodes[3].replica());
+    until("the temporary id is known", || {
+        let peers = history.nodes[0].store.cluster().peers().unwrap();
+        peers.iter().any(|peer| peer.replica == yielded)
+    });
+
+    history.nodes.truncate(2);
+    history.start_empty(NAMES[2]);
+    history.sync();
+    history.wait_until_predecessors_are_forgotten();
+}
+
 fn run_history(seed: u64) {
-    let mut history = History {
-        nodes: Vec::new(),
-        directory: tempfile::tempdir().unwrap(),
-        random: Rng::with_seed(seed),
-        disks: 0,
-        confidence: 1.0,
-        episodes: BTreeSet::new(),
-    };
-    for name in NAMES {
-        history.start_empty(name);
-    }
+    let mut history = History::new(seed);
     history.check();
 
     let mut steps = [

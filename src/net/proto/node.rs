@@ -422,10 +422,7 @@ impl Node {
             self.on_neighbors_changed(cx);
             cx.network(Action::OpenLink(id));
             self.spaces.start_pulls(&self.cluster, cx);
-            // Only the node with the greater peer id starts the clone handshake.
-            if self.cluster.own_id() > id {
-                cx.network(Action::Greet(id));
-            }
+            self.greet(id, cx);
         }
 
         // Save at once, so that both nodes find each other again even if they are killed now.
@@ -433,6 +430,13 @@ impl Node {
             self.save(None, cx);
         }
         true
+    }
+
+    /// Starts the clone handshake with a linked peer, if this node has the greater peer id.
+    fn greet(&self, id: PeerId, cx: &mut Context) {
+        if self.cluster.own_id() > id && self.cluster.peers.is_linked(&id) {
+            cx.network(Action::Greet(id));
+        }
     }
 
     /// Tells the neighbors at once, because they forward gossip only if they know of a missing
@@ -506,7 +510,8 @@ impl Node {
         };
         peer.remove_connection(connection);
         if peer.is_connected() {
-            return;
+            // The other connection may lead to a clone, or to the peer after it took a new id.
+            return self.greet(id, cx);
         }
 
         let missing_events = self.end_session(id, cx);

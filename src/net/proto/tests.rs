@@ -486,6 +486,46 @@ fn a_barrier_does_not_repeat_a_slow_pull() {
 }
 
 #[test]
+fn a_barrier_awaits_the_reply_of_a_peer_that_has_lost_its_other_neighbors() {
+    let mut test = Test::with_events(0);
+    let peer = PeerId::random();
+    let hello = |peers| {
+        let hello = Hello {
+            spaces: vec![space()],
+            peers,
+            ..Hello::default()
+        };
+        Input::Hello(peer, hello)
+    };
+    let distant = Contact {
+        id: PeerId::random(),
+        addresses: Vec::new(),
+    };
+    test.link(peer, OWN_KEY, 0);
+    test.handle(hello(vec![distant]));
+
+    let wait = Command::WaitInSync(Duration::from_secs(60));
+    test.handle(Input::Command(CallId(0), wait));
+    let request = test.end_pull(peer).iter().find_map(|output| match output {
+        Output::Network(Action::Send(_, ControlMessage::BarrierRequest { id, .. })) => Some(*id),
+        _ => None,
+    });
+
+    let has_passed = |output: &Output| matches!(output, Output::Reply(_, Ok(_)));
+    let mut outputs = test.handle(hello(Vec::new()));
+    outputs.extend(test.wait(Duration::from_secs(1)));
+    assert!(!outputs.iter().any(has_passed));
+
+    let reply = ControlMessage::BarrierReply {
+        id: request.unwrap(),
+        lagging: Some(Vec::new()),
+    };
+    outputs.extend(test.handle(Input::Control(peer, reply)));
+    outputs.extend(test.wait(TICK));
+    assert!(outputs.iter().any(has_passed));
+}
+
+#[test]
 fn a_name_needs_lookups_until_its_peer_connects_and_after_one_missed_ping() {
     let name: Multiaddr = "/dns/nas/tcp/4747".parse().unwrap();
     let mut test = Test::start(StoredSpaces::default(), vec![name.clone()]);
@@ -498,4 +538,30 @@ fn a_name_needs_lookups_until_its_peer_connects_and_after_one_missed_ping() {
         test.wait(Duration::from_secs(seconds));
         assert_eq!(test.state.is_answering(&name, test.now), is_answering);
     }
+}
+
+#[test]
+fn a_peer_is_greeted_again_when_another_connection_takes_over_its_link() {
+    let mut test = Test::new();
+    let mut ids = std::iter::repeat_with(PeerId::random);
+    let peer = ids.find(|id| *id < test.state.id()).unwrap();
+    test.link(peer, OWN_KEY, 0);
+    test.handle(Input::Connected(Connected {
+        peer,
+        connection: ConnectionId(1),
+        remote: address(),
+        dial: None,
+        key: Some(OWN_KEY),
+    }));
+
+    let outputs = test.handle(Input::Closed {
+        peer,
+        connection: CONNECTION,
+        reason: "closed".into(),
+    });
+    assert!(
+        outputs
+            .iter()
+            .any(|output| matches!(output, Output::Network(Action::Greet(_))))
+    );
 }

@@ -413,7 +413,9 @@ impl Barrier {
         let relays = is_transitive && cx.is_enabled(Safeguard::RelayBarrier);
         let mut lagging = Vec::new();
         let mut needs = Vec::new();
-        let mut awaits_reply = false;
+        // An open request counts even if it is no longer needed. Its receiver may have asked other
+        // neighbors first, which then answer this node without waiting.
+        let mut awaits_reply = self.round.requests.values().any(|has_replied| !has_replied);
         self.unsynced.clear();
         for (id, peer) in awaited {
             if !self.is_in_sync(id, cluster, spaces) {

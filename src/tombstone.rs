@@ -60,7 +60,7 @@
 //! Readers hide an unconfirmed, suppressed or overruled pattern, apart from a manual opinion on it,
 //! and feeds do not store such a report. They never undo an overruled pattern. A report that
 //! returns is stored with only the new evidence. Whatever the verdict, an engine cannot add a
-//! retracted episode again, nor an erased, deleted or [`unmatched`] one to any pattern.
+//! retracted episode again, nor an erased, deleted or unmatched one to any pattern.
 
 mod content;
 mod coverage;

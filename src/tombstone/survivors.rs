@@ -5,6 +5,7 @@
 //! feeds would undo them. A tombstone therefore lists them by id. It does so before they exist,
 //! because a pattern can reach another node sooner than a tombstone update.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::content::cite;
@@ -14,7 +15,7 @@ use super::index::TombstoneIndex;
 use super::marker::{Marker, id_digest, to_episodes};
 use super::threshold::Threshold;
 use super::updates::{citations, markers, start_round};
-use crate::model::{Change, EPISODES_MAX, Part, Pattern, PatternId};
+use crate::model::{Change, EPISODES_MAX, EpisodeId, Part, Pattern, PatternId};
 
 /// How many continuations of a survivor are listed in advance. One of them alone could be skipped
 /// because its id is taken.
@@ -24,7 +25,7 @@ const CONTINUATIONS_AHEAD: usize = 2;
 const GROWING_EPISODES: usize = 1024;
 /// Citations are recorded only up to this size of a tombstone, which leaves its capacity to the
 /// retractions themselves.
-pub(super) const SIZE_MAX_FOR_CITATIONS: usize = EPISODES_MAX / 4;
+const SIZE_MAX_FOR_CITATIONS: usize = EPISODES_MAX / 4;
 
 impl TombstoneIndex {
     /// Returns the active tombstones that cover a stored pattern.
@@ -108,6 +109,47 @@ impl TombstoneIndex {
         }
         updates.push(Change::Cite(id.clone(), survivors));
         updates
+    }
+
+    /// Returns the update that deletes the markers of undone changes to the pattern `id`, which the
+    /// next change would otherwise put back in force.
+    pub fn clear_unmatched(&self, id: &PatternId) -> Option<Change> {
+        let record = &self.all()[self.position(id)?].record;
+        let undone = &record.unmatched - &record.unmatched_in_force();
+        if undone.is_empty() {
+            return None;
+        }
+        let markers = to_episodes(undone.into_iter().map(Marker::Unmatched));
+        Some(Change::Retract(id.clone(), markers.collect()))
+    }
+
+    /// Returns the updates for taking `episodes` from the pattern `id`, which has lost its
+    /// embedding. `citing` holds the other patterns that cite any of them.
+    ///
+    /// The updates take effect with the removal or retraction. There are none if they do not fit.
+    pub fn record_unmatched(
+        &self,
+        id: &PatternId,
+        episodes: &BTreeSet<EpisodeId>,
+        citing: &[Pattern],
+    ) -> Vec<Change> {
+        let recorded: Vec<_> = citing
+            .iter()
+            .flat_map(|other| {
+                // The user cannot have chosen to keep an episode that is hidden.
+                let shared = other.episodes.intersection(episodes);
+                let visible = shared.filter(|episode| !self.erased().is_readded(other, episode));
+                citations(&other.id, visible)
+            })
+            .chain(markers(Marker::Unmatched, episodes))
+            .take(SIZE_MAX_FOR_CITATIONS)
+            .collect();
+        let size = self.position(id).map_or(0, |index| self.all()[index].size);
+        if size + recorded.len() < SIZE_MAX_FOR_CITATIONS {
+            cite(id, recorded)
+        } else {
+            Vec::new()
+        }
     }
 
     /// Queues the updates that list the next continuations of the large survivors in `related`.

@@ -155,14 +155,21 @@ impl Erased {
         !pattern.sources.is_cited_manually(episode) && self.excludes_from(&pattern.id, episode)
     }
 
-    /// Whether a pattern that stays must be exempted from the erasure of `episodes`.
+    /// Whether a pattern that stays must be exempted from the erasure of `episodes`. It is not if
+    /// that would reveal a hidden episode, because an exemption applies to all erased ones.
     pub fn needs_exemption(&self, pattern: &Pattern, episodes: &BTreeSet<EpisodeId>) -> bool {
         let has_retractions = episodes.first().is_some_and(is_marker);
-        let mut shared = pattern.episodes.iter().filter(|episode| {
-            episodes.contains(*episode)
+        let is_shared = |episode: &EpisodeId| {
+            episodes.contains(episode)
                 || has_retractions && episodes.contains(retraction_of(episode).as_str())
-        });
-        shared.any(|episode| !pattern.sources.is_cited_manually(episode)) && !self.affects(pattern)
+        };
+        let would_be_hidden =
+            |episode| is_shared(episode) && !pattern.sources.is_cited_manually(episode);
+        let would_be_revealed = |episode| {
+            self.is_readded(pattern, episode) && (is_shared(episode) || self.contains(episode))
+        };
+        pattern.episodes.iter().any(would_be_hidden)
+            && !pattern.episodes.iter().any(would_be_revealed)
     }
 
     /// Returns the updates for erasing `patterns`, which cite `episodes`. `exempt` lists the

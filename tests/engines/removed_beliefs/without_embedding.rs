@@ -112,3 +112,22 @@ fn erasing_the_removed_pattern_does_not_reveal_its_copy() {
         assert_eq!(node.beliefs(), NONE);
     }
 }
+
+#[test]
+fn a_pattern_with_a_hidden_episode_outlasts_the_erasure_of_another_topic() {
+    for node in nodes() {
+        let snow = Observation::new("snow")
+            .episodes(["9"])
+            .embedding("snow", &[-1.0, -1.0]);
+        node.report([snow, wind(&["9"])]);
+        node.space.remove("p").unwrap();
+
+        let offline = Node::new(true);
+        offline.report([wind(&["1", "9"])]);
+        node.pull(&offline);
+        assert_eq!(node.beliefs(), [1, 1]);
+
+        node.space.erase(["snow"], Duration::ZERO).unwrap();
+        assert_eq!(node.beliefs(), [1]);
+    }
+}

@@ -71,6 +71,12 @@ fn a_slow_peer_costs_a_long_sync_one_full_turn_and_a_short_one() {
     }
 }
 
+#[test]
+fn a_long_sync_does_not_count_a_pull_between_the_other_nodes() {
+    let cost = measure(163_982_935, 3, None, long_sync(1));
+    assert!(duplicate_percent(cost) <= 2);
+}
+
 fn tenants(spaces: usize, active: usize, selective_nodes: usize) -> Workload {
     Workload::Tenants {
         spaces,

@@ -346,6 +346,14 @@ impl Simulation {
         self.schedule(node, delay, Event::SendAnswers(peer, stream, answers));
     }
 
+    /// Whether any node is waiting for the answer to a pull or a poll.
+    pub(super) fn has_open_request(&self) -> bool {
+        let processes = self.machines.iter().flat_map(|machine| &machine.process);
+        processes
+            .flat_map(|process| process.links.values())
+            .any(|link| link.running.is_some())
+    }
+
     pub(super) fn abort_pull(&mut self, node: usize, peer: PeerId) {
         self.totals.count("pulls preempted");
         self.link(node, peer).failures = 0;

@@ -197,6 +197,10 @@ impl Simulation {
         let last = self.machines.len() - 1;
         self.stop(last, Exit::Clean);
         self.advance(STEP)?;
+        // A pull in flight would ask for the events that its sender is about to be given.
+        while self.has_open_request() {
+            self.advance(STEP)?;
+        }
 
         let actor = Actor(self.new_id());
         let events = download.as_millis() / FRAME_TIME.as_millis() * u128::from(FRAME_EVENTS);

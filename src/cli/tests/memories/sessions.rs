@@ -233,7 +233,8 @@ fn what_does_not_fit_follows_with_the_next_prompts() {
 #[test]
 fn a_change_sends_no_project_fact_that_is_too_old_for_a_new_session() {
     let memories = Memories::new();
-    let facts: Vec<_> = (0..150).map(|n| format!("Sells item{n}")).collect();
+    // With different lengths, an old but short fact could fill the end of a new session's output.
+    let facts: Vec<_> = (0..150).map(|n| format!("Sells item{n:03}")).collect();
     memories.add(
         "shop",
         "project",

@@ -10,7 +10,7 @@ use crate::beliefs::{BeliefCache, BeliefSummaries, BeliefSummary, Beliefs};
 use crate::deletion::Shows;
 use crate::model::{Pattern, PatternId, Snapshot};
 use crate::process::Call;
-use crate::tombstone::{Related, Threshold, TombstoneIndex};
+use crate::tombstone::{Overrides, Related, Threshold, TombstoneIndex};
 use crate::writer::{ErrorKind, Result};
 
 /// Counts of the ways in which the patterns of a space overlap. See [`Inspector::overlaps`].
@@ -128,9 +128,9 @@ impl Space {
         }
     }
 
-    /// Reads all patterns, without the automatic writes that tombstones suppress.
-    pub(crate) fn visible_patterns(&self) -> Result<Vec<Pattern>> {
-        let patterns = self.iter().collect::<Result<Vec<_>>>()?;
+    /// Returns what readers of beliefs see in place of some stored patterns, where that differs.
+    /// Only the entries for `patterns` account for erasures.
+    pub(super) fn overrides(&self, patterns: &[Pattern]) -> Result<Overrides> {
         let tombstones = self.tombstone_index()?;
         let related = self.related(&tombstones)?;
         let mut overrides = tombstones.overrides(&related, &tombstones.suspects(&related));
@@ -138,7 +138,13 @@ impl Space {
         for pattern in patterns.iter().filter(|pattern| erased.affects(pattern)) {
             erased.hide(pattern, &mut overrides);
         }
+        Ok(overrides)
+    }
 
+    /// Reads all patterns, without the automatic writes that tombstones suppress.
+    pub(crate) fn visible_patterns(&self) -> Result<Vec<Pattern>> {
+        let patterns = self.iter().collect::<Result<Vec<_>>>()?;
+        let mut overrides = self.overrides(&patterns)?;
         let visible = |pattern: Pattern| match overrides.remove(&pattern.id) {
             Some(replacement) => replacement.map(Arc::unwrap_or_clone),
             None => Some(pattern),

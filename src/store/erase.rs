@@ -11,12 +11,12 @@ use super::handle::Store;
 use super::space::{Space, parse_ids, timestamped};
 use super::transport::Versions;
 use crate::model::codec::key;
-use crate::model::{Change, Digest, Dot, PatternId, SpaceName};
+use crate::model::{Change, Digest, Dot, EpisodeId, PatternId, SpaceName};
 use crate::platform::environment;
 use crate::process::ErasedNode;
 use crate::process::{Call, NetworkCall};
 use crate::replica::erasure::{ALL_PATTERNS, Erasure, PATTERNS_MAX, REMOVAL_BATCH};
-use crate::tombstone::{ErasedHeader, is_sentinel};
+use crate::tombstone::{Erased, ErasedHeader, SharedEpisodes, is_sentinel};
 use crate::writer::{Error, ErrorKind, Result, milliseconds, random};
 
 /// How often [`Space::erase`] polls for nodes that have finished.
@@ -76,9 +76,9 @@ impl Space {
     /// that write and the call returns immediately; check with [`Space::get`]. The state that a
     /// [`Feed`](crate::Feed) keeps about a pattern is not erased, and neither are backups.
     ///
-    /// A space that has had a feed keeps salted hashes of the patterns' episodes, and feeds never
-    /// add those episodes to a pattern again. Other episodes can still rebuild the meaning: see
-    /// [`Trash::remove_forever`](crate::Trash::remove_forever), which an erasure ends.
+    /// A space that has had a feed keeps salted hashes of the patterns' ids and episodes, and feeds
+    /// never add those episodes to a pattern again. Other episodes can still rebuild the meaning:
+    /// see [`Trash::remove_forever`](crate::Trash::remove_forever), which an erasure ends.
     pub fn erase<P: AsRef<str>>(
         &self,
         patterns: impl IntoIterator<Item = P>,
@@ -294,21 +294,45 @@ impl Space {
             return Ok(());
         }
 
-        let mut exempt = Vec::new();
-        for pattern in self {
-            let pattern = pattern?;
-            if !ids.contains(&pattern.id) && index.erased().needs_exemption(&pattern, &episodes) {
-                exempt.push(pattern.id);
-            }
-        }
+        let others = self.shared_episodes(index.erased(), ids, &episodes)?;
         // A whole batch could be too large for another process.
         for update in index
             .erased()
-            .updates(ids, &episodes, &exempt, &stripped, random()?)?
+            .updates(ids, &episodes, &others, &stripped, random()?)?
         {
             tombstones.change(update)?;
         }
         Ok(())
+    }
+
+    /// Finds what other patterns share with `ids`, whose `episodes` are about to be erased.
+    fn shared_episodes(
+        &self,
+        erased: &Erased,
+        ids: &BTreeSet<PatternId>,
+        episodes: &BTreeSet<EpisodeId>,
+    ) -> Result<Vec<SharedEpisodes>> {
+        let mut others = Vec::new();
+        for pattern in self {
+            let pattern = pattern?;
+            if !ids.contains(&pattern.id) && erased.needs_exemption(&pattern, episodes) {
+                others.push(pattern);
+            }
+        }
+        if others.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        // The user cannot have chosen to keep an episode that is hidden.
+        let overrides = self.overrides(&others)?;
+        let shared = others.into_iter().map(|pattern| {
+            let shown = match overrides.get(&pattern.id) {
+                Some(replacement) => replacement.as_deref(),
+                None => Some(&pattern),
+            };
+            erased.shared(&pattern, shown, episodes)
+        });
+        Ok(shared.collect())
     }
 
     /// Removes patterns and their tombstones. Returns a request with their keys and those events.

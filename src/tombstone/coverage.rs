@@ -190,9 +190,11 @@ impl Erased {
             .or_insert_with(|| Some(Arc::new(pattern.clone())));
         if let Some(remainder) = visible {
             let remainder = Arc::make_mut(remainder);
-            remainder.retain_quotes(|episode| !self.excludes_from(&pattern.id, &episode));
+            let is_excluded = self.excluded_from(&pattern.id);
+            remainder.retain_quotes(|episode| !is_excluded(episode));
+            let is_readded = self.readded_to(pattern);
             let episodes = &mut remainder.episodes;
-            episodes.retain(|episode| !self.is_readded(pattern, episode));
+            episodes.retain(|episode| !is_readded(episode.as_str()));
             if episodes.is_empty() && !pattern.sources.has_manual_writes {
                 *visible = manual_opinion(pattern);
             }

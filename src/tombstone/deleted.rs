@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use super::erased::{Erased, Unsalted};
-use super::marker::{ERASED_PREFIX, Marker, id_digest, is_sentinel, to_episodes};
+use super::erased::Erased;
+use super::marker::{ERASED_PREFIX, Marker, Unsalted, id_digest, is_sentinel, to_episodes};
 use crate::model::{Change, EpisodeId, Invalid, Pattern, PatternId, Quote, Text};
 
 /// The deletions and erasures of a whole space, as one small sentinel summarizes them.
@@ -75,10 +75,10 @@ impl Erased {
         episodes: &BTreeSet<EpisodeId>,
         nonce: u64,
     ) -> Result<Vec<Change>, Invalid> {
-        let mut markers: Vec<Unsalted<'_>> = Vec::new();
+        let mut markers = Vec::new();
         for episode in episodes {
-            markers.push((Marker::Erased, episode.as_str()));
-            markers.push((Marker::Deleted, episode.as_str()));
+            markers.push(Unsalted::Id(Marker::Erased, episode.as_str()));
+            markers.push(Unsalted::Id(Marker::Deleted, episode.as_str()));
         }
         let mut updates = self.append(&markers, nonce)?;
         let flag = Marker::HasDeletions.to_episode()?;
@@ -95,9 +95,9 @@ impl Erased {
         patterns: impl Iterator<Item = &'a PatternId>,
         nonce: u64,
     ) -> Result<Vec<Change>, Invalid> {
-        let mut markers: Vec<Unsalted<'_>> = Vec::new();
+        let mut markers = Vec::new();
         for id in patterns.filter(|id| !self.is_thinned(id)) {
-            markers.push((Marker::Thinned, id.as_str()));
+            markers.push(Unsalted::Id(Marker::Thinned, id.as_str()));
         }
         self.append(&markers, nonce)
     }

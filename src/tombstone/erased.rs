@@ -8,7 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use super::content::cite;
-use super::marker::{ERASED_PREFIX, Marker, id_digest, is_marker, nonce_text, salted, to_episodes};
+use super::exemptions::{Exemption, Exemptions, SharedEpisodes};
+use super::marker::{
+    ERASED_PREFIX, Marker, Unsalted, id_digest, is_marker, nonce_text, salted, to_episodes,
+};
 use super::record::Tombstone;
 use super::unmatched::Unmatched;
 use crate::model::{
@@ -21,11 +24,12 @@ const MARKERS_MAX: usize = EPISODES_MAX / 4;
 /// The erased episodes of a space.
 ///
 /// Feeds drop them from reports. If an earlier version, or a node that had not heard of the
-/// erasure, writes them anyway, readers of beliefs hide them. Patterns that cited them at the time
-/// of the erasure are exempt from that, because the user has not named those.
+/// erasure, writes them anyway, readers of beliefs hide them. The patterns that showed them at the
+/// time of the erasure are exempt from that: see `exemptions.rs`.
 #[derive(Default)]
 pub struct Erased {
     sentinels: BTreeMap<PatternId, Sentinel>,
+    exemptions: Exemptions,
     /// Further episodes that are dropped and hidden in the same way. Only an index has them.
     pub(super) unmatched: Unmatched,
 }
@@ -33,7 +37,8 @@ pub struct Erased {
 #[derive(Default)]
 struct Sentinel {
     episodes: BTreeSet<Digest>,
-    exempt: BTreeSet<Digest>,
+    /// The number of markers that belong to [`Exemptions`].
+    exemptions: usize,
     deleted: BTreeSet<Digest>,
     thinned: BTreeSet<Digest>,
     stripped: BTreeSet<Digest>,
@@ -42,15 +47,12 @@ struct Sentinel {
 impl Sentinel {
     fn len(&self) -> usize {
         self.episodes.len()
-            + self.exempt.len()
+            + self.exemptions
             + self.deleted.len()
             + self.thinned.len()
             + self.stripped.len()
     }
 }
-
-/// A kind of marker, and the id whose salted digest it holds.
-pub(super) type Unsalted<'a> = (fn(Digest) -> Marker<'static>, &'a str);
 
 impl Erased {
     /// Reads the sentinels in a snapshot of the tombstone space.
@@ -62,16 +64,17 @@ impl Erased {
             .take_while(|pattern| pattern.id.as_str().starts_with(ERASED_PREFIX))
         {
             let sentinel = erased.sentinels.entry(pattern.id.clone()).or_default();
+            let mut others = Vec::new();
             for marker in pattern.episodes.iter().filter_map(Marker::parse) {
                 match marker {
                     Marker::Erased(episode) => sentinel.episodes.extend([episode]),
-                    Marker::Exempt(pattern) => sentinel.exempt.extend([pattern]),
                     Marker::Deleted(episode) => sentinel.deleted.extend([episode]),
                     Marker::Thinned(pattern) => sentinel.thinned.extend([pattern]),
                     Marker::Stripped(pattern) => sentinel.stripped.extend([pattern]),
-                    _ => {}
+                    _ => others.push(marker),
                 }
             }
+            sentinel.exemptions = erased.exemptions.read(&pattern.id, others);
         }
         erased.sentinels.retain(|_, sentinel| sentinel.len() > 0);
         erased
@@ -114,11 +117,8 @@ impl Erased {
         if self.sentinels.is_empty() {
             return false;
         }
-        let retraction = retraction_of(episode);
-        self.sentinels.iter().any(|(salt, sentinel)| {
-            sentinel.episodes.contains(&salted(salt, episode))
-                || sentinel.episodes.contains(&salted(salt, &retraction))
-        })
+        self.has(|sentinel| &sentinel.episodes, episode.as_ref())
+            || self.has(|sentinel| &sentinel.episodes, &retraction_of(episode))
     }
 
     /// Whether engines may not add `episode` to any pattern, because it is erased or unmatched.
@@ -126,14 +126,13 @@ impl Erased {
         self.contains(episode) || self.unmatched.contains(episode)
     }
 
-    /// Whether `episode` is excluded, and `pattern` is not exempt from that.
-    pub(super) fn excludes_from(&self, pattern: &PatternId, episode: &impl AsRef<str>) -> bool {
-        self.contains(episode) && !self.is_exempt(pattern)
-            || self.unmatched.is_new_in(pattern, episode)
-    }
-
-    fn is_exempt(&self, pattern: &PatternId) -> bool {
-        self.has(|sentinel| &sentinel.exempt, pattern.as_str())
+    /// Returns a test of whether an episode is excluded, and `pattern` is not exempt from that.
+    pub(super) fn excluded_from(&self, pattern: &PatternId) -> impl Fn(&str) -> bool {
+        let exemption = self.exemptions.of(pattern);
+        move |episode| {
+            self.contains(&episode) && !exemption.contains(&episode)
+                || self.unmatched.is_new_in(pattern, &episode)
+        }
     }
 
     /// Drops the excluded episodes of a report. Returns `false` if it had only such episodes, in
@@ -146,64 +145,74 @@ impl Erased {
 
     /// Whether engines have added excluded episodes to a stored pattern.
     pub fn affects(&self, pattern: &Pattern) -> bool {
-        let may_apply =
-            !self.is_empty() && !self.is_exempt(&pattern.id) || !self.unmatched.is_empty();
-        may_apply && pattern.any_episode(|episode| self.is_readded(pattern, &episode))
+        let may_apply = !self.is_empty() || !self.unmatched.is_empty();
+        may_apply && pattern.any_episode(self.readded_to(pattern))
     }
 
-    pub(super) fn is_readded(&self, pattern: &Pattern, episode: &impl AsRef<str>) -> bool {
-        !pattern.sources.is_cited_manually(episode) && self.excludes_from(&pattern.id, episode)
+    /// Returns a test of whether an episode of `pattern` is an excluded one that engines added.
+    pub(super) fn readded_to(&self, pattern: &Pattern) -> impl Fn(&str) -> bool {
+        let is_excluded = self.excluded_from(&pattern.id);
+        move |episode| !pattern.sources.is_cited_manually(&episode) && is_excluded(episode)
     }
 
-    /// Whether a pattern that stays must be exempted from the erasure of `episodes`. It is not if
-    /// that would reveal a hidden episode, because an exemption applies to all erased ones.
+    /// Whether the erasure of `episodes` must record what a pattern that stays
+    /// [shares](Self::shared): engines have added one of them, or it is exempt from all erasures.
     pub fn needs_exemption(&self, pattern: &Pattern, episodes: &BTreeSet<EpisodeId>) -> bool {
-        let has_retractions = episodes.first().is_some_and(is_marker);
-        let is_shared = |episode: &EpisodeId| {
-            episodes.contains(episode)
-                || has_retractions && episodes.contains(retraction_of(episode).as_str())
-        };
-        let would_be_hidden =
-            |episode| is_shared(episode) && !pattern.sources.is_cited_manually(episode);
-        let would_be_revealed = |episode| {
-            self.is_readded(pattern, episode) && (is_shared(episode) || self.contains(episode))
-        };
-        pattern.episodes.iter().any(would_be_hidden)
-            && !pattern.episodes.iter().any(would_be_revealed)
+        matches!(self.exemptions.of(&pattern.id), Exemption::All)
+            || pattern.episodes.iter().any(|episode| {
+                is_among(episode, episodes) && !pattern.sources.is_cited_manually(episode)
+            })
     }
 
-    /// Returns the updates for erasing `patterns`, which cite `episodes`. `exempt` lists the
+    /// Returns what a stored pattern shares with the erasure of `episodes`, and with those whose
+    /// episodes were not recorded. `shown` is what readers see of the pattern, if anything.
+    pub fn shared(
+        &self,
+        pattern: &Pattern,
+        shown: Option<&Pattern>,
+        episodes: &BTreeSet<EpisodeId>,
+    ) -> SharedEpisodes {
+        let is_excluded = self.excluded_from(&pattern.id);
+        let is_unrecorded = matches!(self.exemptions.of(&pattern.id), Exemption::All);
+        let mut shared = SharedEpisodes {
+            pattern: pattern.id.clone(),
+            kept: BTreeSet::new(),
+            hidden: BTreeSet::new(),
+        };
+        for episode in &pattern.episodes {
+            if is_among(episode, episodes) {
+                let is_shown = shown.is_some_and(|shown| shown.episodes.contains(episode));
+                // A manual citation is shown even if the episode is excluded.
+                if is_shown && !is_excluded(episode.as_str()) {
+                    shared.kept.insert(episode.clone());
+                } else {
+                    shared.hidden.insert(episode.clone());
+                }
+            } else if is_unrecorded && self.contains(episode) {
+                shared.kept.insert(episode.clone());
+            }
+        }
+        shared
+    }
+
+    /// Returns the updates for erasing `patterns`, which cite `episodes`. `others` has the
     /// patterns that [need an exemption](Self::needs_exemption), and `stripped` those of `patterns`
     /// that engines find by their embedding. `nonce` is a random number.
     pub fn updates(
         &self,
         patterns: &BTreeSet<PatternId>,
         episodes: &BTreeSet<EpisodeId>,
-        exempt: &[PatternId],
+        others: &[SharedEpisodes],
         stripped: &[&PatternId],
         nonce: u64,
     ) -> Result<Vec<Change>, Invalid> {
-        let mut updates = Vec::new();
-        for (salt, sentinel) in &self.sentinels {
-            let ended = patterns
-                .iter()
-                .map(|id| salted(salt, id))
-                .filter(|id| sentinel.exempt.contains(id));
-            updates.push(Change::Retract(
-                salt.clone(),
-                to_episodes(ended.map(Marker::Exempt)).collect(),
-            ));
-        }
-
-        let mut markers: Vec<Unsalted<'_>> = Vec::new();
-        for id in exempt.iter().filter(|id| !self.is_exempt(id)) {
-            markers.push((Marker::Exempt, id.as_str()));
-        }
+        let mut updates = self.exemptions.retractions(patterns, others);
+        let mut markers = self.exemptions.additions(patterns, others);
         for id in stripped.iter().filter(|id| !self.is_stripped(id)) {
-            markers.push((Marker::Stripped, id.as_str()));
+            markers.push(Unsalted::Id(Marker::Stripped, id.as_str()));
         }
         for id in episodes.iter().filter(|id| !self.contains(id)) {
-            markers.push((Marker::Erased, id.as_str()));
+            markers.push(Unsalted::Id(Marker::Erased, id.as_str()));
         }
         updates.extend(self.append(&markers, nonce)?);
         Ok(updates)
@@ -228,7 +237,7 @@ impl Erased {
                 ),
             };
             let fitting = markers.by_ref().take(MARKERS_MAX.saturating_sub(used));
-            let fitting = fitting.map(|(kind, id)| kind(salted(&salt, id)));
+            let fitting = fitting.map(|marker| marker.with_salt(&salt));
             updates.extend(cite(&salt, to_episodes(fitting)));
         }
         Ok(updates)
@@ -249,4 +258,11 @@ impl Tombstone {
 
 fn retraction_of(episode: &impl AsRef<str>) -> String {
     Marker::Retracted(id_digest(episode)).to_string()
+}
+
+/// Whether `episode` or its retraction is among `episodes`: see [`Tombstone::episodes_to_erase`].
+fn is_among(episode: &EpisodeId, episodes: &BTreeSet<EpisodeId>) -> bool {
+    let has_retractions = episodes.first().is_some_and(is_marker);
+    episodes.contains(episode)
+        || has_retractions && episodes.contains(retraction_of(episode).as_str())
 }

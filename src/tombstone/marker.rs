@@ -97,6 +97,14 @@ pub enum Marker<'a> {
     Erased(Digest),
     /// The salted digest of a pattern that already cited an episode when that was erased.
     Exempt(Digest),
+    /// The salted digest of a pattern that is exempt only for its [`Marker::Shared`] episodes.
+    /// Earlier versions write only [`Marker::Exempt`], which alone applies to all erased episodes.
+    Narrowed(Digest),
+    /// The salted digests of a generation of a pattern, and of an episode that the pattern showed
+    /// when that was erased. See `exemptions.rs`.
+    Shared(Digest, Digest),
+    /// The salted digest of a generation of a pattern that was erased.
+    Ended(Digest),
     /// The salted digest of an episode that no pattern may cite. [`Marker::Erased`] accompanies it.
     Deleted(Digest),
     /// The salted digest of a pattern from which a deleted episode was retracted.
@@ -148,6 +156,29 @@ pub enum Marker<'a> {
     Unknown(&'a str),
 }
 
+/// A marker whose sentinel, and thus whose salt, has yet to be chosen.
+pub enum Unsalted<'a> {
+    /// A kind of marker, and the id whose salted digest it holds.
+    Id(fn(Digest) -> Marker<'static>, &'a str),
+    /// [`Marker::Shared`], with the name of the generation.
+    Shared(String, &'a EpisodeId),
+    /// [`Marker::Ended`], with the name of the generation.
+    Ended(String),
+}
+
+impl Unsalted<'_> {
+    /// Returns the marker for the sentinel with the id `salt`.
+    pub fn with_salt(&self, salt: &PatternId) -> Marker<'static> {
+        match self {
+            Self::Id(kind, id) => kind(salted(salt, id)),
+            Self::Shared(name, episode) => {
+                Marker::Shared(salted(salt, name), salted(salt, episode))
+            }
+            Self::Ended(name) => Marker::Ended(salted(salt, name)),
+        }
+    }
+}
+
 /// Markers that are deleted together. Unknown markers can be members, so that this version deletes
 /// what a later one adds to a family.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -185,6 +216,12 @@ impl<'a> Marker<'a> {
             ("time", _) => Self::RemovedAt(value.parse().ok()?),
             ("erased", _) => Self::Erased(value.parse().ok()?),
             ("exempt", _) => Self::Exempt(value.parse().ok()?),
+            ("narrowed", _) => Self::Narrowed(value.parse().ok()?),
+            ("shared", _) => {
+                let (generation, episode) = value.split_once('-')?;
+                Self::Shared(generation.parse().ok()?, episode.parse().ok()?)
+            }
+            ("ended", _) => Self::Ended(value.parse().ok()?),
             ("deleted", _) => Self::Deleted(value.parse().ok()?),
             ("thinned", _) => Self::Thinned(value.parse().ok()?),
             ("stripped", _) => Self::Stripped(value.parse().ok()?),
@@ -262,6 +299,9 @@ impl fmt::Display for Marker<'_> {
             Self::InTime(episode) => write!(f, "in-time-{episode}"),
             Self::Erased(episode) => write!(f, "erased-{episode}"),
             Self::Exempt(pattern) => write!(f, "exempt-{pattern}"),
+            Self::Narrowed(pattern) => write!(f, "narrowed-{pattern}"),
+            Self::Shared(generation, episode) => write!(f, "shared-{generation}-{episode}"),
+            Self::Ended(generation) => write!(f, "ended-{generation}"),
             Self::Deleted(episode) => write!(f, "deleted-{episode}"),
             Self::Thinned(pattern) => write!(f, "thinned-{pattern}"),
             Self::Stripped(pattern) => write!(f, "stripped-{pattern}"),
@@ -339,6 +379,9 @@ mod tests {
             (Marker::InTime(id), "in-time-ID"),
             (Marker::Erased(id), "erased-ID"),
             (Marker::Exempt(id), "exempt-ID"),
+            (Marker::Narrowed(id), "narrowed-ID"),
+            (Marker::Shared(id, id), "shared-ID-ID"),
+            (Marker::Ended(id), "ended-ID"),
             (Marker::Deleted(id), "deleted-ID"),
             (Marker::Thinned(id), "thinned-ID"),
             (Marker::Stripped(id), "stripped-ID"),

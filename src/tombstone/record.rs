@@ -120,6 +120,9 @@ impl Tombstone {
                 | Marker::KeptLabel
                 | Marker::Erased(_)
                 | Marker::Exempt(_)
+                | Marker::Narrowed(_)
+                | Marker::Shared(..)
+                | Marker::Ended(_)
                 | Marker::Deleted(_)
                 | Marker::Thinned(_)
                 | Marker::Stripped(_)

@@ -138,7 +138,8 @@ impl TombstoneIndex {
             .flat_map(|other| {
                 // The user cannot have chosen to keep an episode that is hidden.
                 let shared = other.episodes.intersection(episodes);
-                let visible = shared.filter(|episode| !self.erased().is_readded(other, episode));
+                let is_readded = self.erased().readded_to(other);
+                let visible = shared.filter(move |episode| !is_readded(episode.as_str()));
                 citations(&other.id, visible)
             })
             .chain(markers(Marker::Unmatched, episodes))

@@ -3,6 +3,7 @@
 
 mod continued;
 mod lasting;
+mod shared_episodes;
 mod without_embedding;
 
 use std::collections::BTreeSet;

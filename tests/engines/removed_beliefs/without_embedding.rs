@@ -129,5 +129,8 @@ fn a_pattern_with_a_hidden_episode_outlasts_the_erasure_of_another_topic() {
 
         node.space.erase(["snow"], Duration::ZERO).unwrap();
         assert_eq!(node.beliefs(), [1]);
+
+        node.space.erase(["p"], Duration::ZERO).unwrap();
+        assert_eq!(node.beliefs(), [1]);
     }
 }

@@ -34,7 +34,7 @@ const KEPT_EPISODES_MAX: usize = EPISODES_MAX - 128;
 ///
 /// All nodes keep the content of a pattern in the trash for 90 days, or until [`Space::erase`].
 /// After that, it is no longer listed and its text cannot be restored. Each node deletes the bytes
-/// from its files at its next [compaction](crate::Maintenance::compact) or erasure.
+/// from its files at its next [compaction](crate::Maintenance::compact).
 ///
 /// ```
 /// # use consilience::{Observation, Store};

@@ -1,6 +1,6 @@
 //! Deleted episodes, which nothing in their space may cite or quote.
 //!
-//! An erased episode only binds engines, and spares the other patterns that already cite it. A
+//! An erased episode only binds engines, and spares the other patterns that already show it. A
 //! deleted one is erased too, and is also retracted from every pattern and tombstone, whoever wrote
 //! it there and when. `deletion/retractor.rs` does that.
 

@@ -95,7 +95,7 @@ pub enum Marker<'a> {
     InTime(Digest),
     /// The salted digest of an erased episode.
     Erased(Digest),
-    /// The salted digest of a pattern that already cited an episode when that was erased.
+    /// The salted digest of a pattern that showed an episode when that was erased.
     Exempt(Digest),
     /// The salted digest of a pattern that is exempt only for its [`Marker::Shared`] episodes.
     /// Earlier versions write only [`Marker::Exempt`], which alone applies to all erased episodes.

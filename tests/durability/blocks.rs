@@ -383,6 +383,24 @@ fn a_conversion_a_split_a_merge_and_a_fork_survive_a_power_cut_after_every_row()
     Ok(())
 }
 
+#[test]
+fn a_fork_that_deletes_all_blocks_of_a_pattern_survives_a_power_cut_after_every_row() -> Result {
+    let id = pattern("p");
+    let mut history = History::new(1);
+    history.write(&cite(&id, 0..8), false)?;
+    let retracted = episodes(&["001", "002", "003", "004", "005", "006", "007"]);
+    history.write(&Change::Retract(id, retracted), false)?;
+    history.node.commit();
+    history.node.index.sync()?;
+    assert!(!history.node.blocks().is_empty());
+
+    // The fork rewrites the pattern, which now fits in one row.
+    history.fork()?;
+    history.cut_power_after_every_row()?;
+    assert!(history.node.blocks().is_empty());
+    Ok(())
+}
+
 /// Returns a node with a large pattern whose digest is stale, and the entries of that pattern.
 fn with_large_pattern() -> (Node, Entries) {
     let mut node = Node::new();

@@ -23,8 +23,8 @@ use super::read::{PatternRows, add_pairs, pairs_of};
 use crate::model::codec::{key, read};
 use crate::model::{Dot, EpisodeId, Key, Parts, SpaceName};
 use crate::replica::{Merge, Position, Record, Rule, Stored};
-use crate::storage::index::Index;
 use crate::storage::index::rows::{self, BLOCKS, Kind, damaged};
+use crate::storage::index::{Index, scan_kind};
 use crate::storage::log::Log;
 
 /// The changes that the replay is going to make, which include those of an interrupted commit.
@@ -145,17 +145,32 @@ impl Pending {
             }
         }
 
-        // Either can concern any pattern.
         if pending.has_unreadable_record || !pending.forked.is_empty() {
-            index.scan(BLOCKS, &[], &mut |key, _| {
-                let (space, key) = rows::pattern_of_block(key)?;
-                if pending.has_unreadable_record || pending.forked.contains(&space) {
-                    pending.patterns.entry((space, key)).or_default();
-                }
-                Ok(true)
-            })?;
+            pending.add_large_patterns(index)?;
         }
         Ok(pending)
+    }
+
+    /// Adds every large pattern that a fork or an unreadable record can concern. A torn pattern can
+    /// have blocks without a head, or a head without blocks.
+    fn add_large_patterns(&mut self, index: &dyn Index) -> io::Result<()> {
+        let is_concerned = |space| self.has_unreadable_record || self.forked.contains(&space);
+        index.scan(BLOCKS, &[], &mut |key, _| {
+            let (space, key) = rows::pattern_of_block(key)?;
+            if is_concerned(space) {
+                self.patterns.entry((space, key)).or_default();
+            }
+            Ok(true)
+        })?;
+
+        scan_kind(index, Kind::Pattern, &mut |key, row| {
+            let space = rows::space_of(key)?;
+            if is_concerned(space) && matches!(Row::decode(row)?, Row::Head(_)) {
+                let key = rows::digest_of(key)?;
+                self.patterns.entry((space, key)).or_default();
+            }
+            Ok(true)
+        })
     }
 
     fn add(&mut self, space: u16, name: &SpaceName, record: &Record) {

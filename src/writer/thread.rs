@@ -299,9 +299,14 @@ impl WriterThread {
             .map(|(number, name)| (number, name.clone()))
             .collect();
         self.compaction.interrupt();
+        let is_index_behind = !lock(&self.disk).is_index_complete()?;
         lock(&self.disk).start_replay()?;
         for (number, name) in names {
             self.open_replica(&name, SpaceStorage::existing(self.disk.clone(), number))?;
+            // The log does not record the end of a merge, so readers may have seen all of it.
+            if is_index_behind && let Some(replica) = self.replicas.get_mut(&name) {
+                replica.merge_all()?;
+            }
             self.touched_spaces.insert(name);
         }
 
@@ -506,7 +511,8 @@ mod tests {
     use std::sync::atomic::AtomicBool;
 
     use super::*;
-    use crate::model::{Change, EpisodeId, Key, PatternId};
+    use crate::model::{Change, EpisodeId, Key, PatternId, ReplicaId};
+    use crate::replica::Memory;
     use crate::storage::{Batch, Detail, LogDirectory, MemoryIndex, Visit};
     use crate::writer::shared::Identity;
 
@@ -580,6 +586,36 @@ mod tests {
         writer.recover();
         assert_eq!(writer.rebuilds, 1);
         assert!(exists(&writer, &key).unwrap());
+    }
+
+    #[test]
+    fn a_rebuild_does_not_take_back_a_merge_that_readers_have_seen() {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut writer, removed) = after_damage(directory.path());
+        writer.recover();
+        let replica = writer.replica(&SpaceName::new("s").unwrap()).unwrap();
+
+        let storage = Memory::default();
+        let mut peer = Replica::open("s", ReplicaId(2), storage, Box::new(|| 2)).unwrap();
+        peer.pull_from(replica).unwrap();
+        let [old, new] = ["p", "q"].map(|id| PatternId::new(id).unwrap());
+        let added = peer.key(&new);
+        let episodes = [EpisodeId::new("e").unwrap()].into();
+        peer.write(&Change::Remove(old), 2).unwrap();
+        peer.write(&Change::Cite(new, episodes), 2).unwrap();
+
+        // Without its events, the peer sends states, and the merge is the last record of the log.
+        peer.rewrite_log().unwrap();
+        replica.pull_from(&mut peer).unwrap();
+        writer.commit().unwrap();
+        let read =
+            |writer: &WriterThread| [removed, added].map(|key| exists(writer, &key).unwrap());
+        assert_eq!(read(&writer), [false, true]);
+
+        lock(&writer.disk).invalidate_index();
+        writer.recover();
+        assert_eq!(writer.rebuilds, 2);
+        assert_eq!(read(&writer), [false, true]);
     }
 
     #[test]

@@ -11,6 +11,7 @@ mod lost_files;
 mod mixed_files;
 #[cfg(target_os = "linux")]
 mod power;
+mod read_errors;
 mod repairs;
 mod short_lived;
 mod storage;

@@ -94,7 +94,6 @@ impl Writer {
         };
         if !is_readable {
             writer.open_trees()?;
-            writer.finish_merges();
         }
 
         let shared = writer.shared.clone();

@@ -226,9 +226,6 @@ impl WriterThread {
     /// Discards uncommitted changes and reopens the replicas from the durable state. If that fails,
     /// it is retried before the next job.
     pub fn recover(&mut self) {
-        self.replicas.clear();
-        self.pending_commits.clear();
-        lock(&self.disk).undo();
         let result = self.reopen();
         if let Err(error) = &result {
             tracing::error!(%error, "cannot reopen the store after an error");
@@ -240,6 +237,12 @@ impl WriterThread {
     /// Reopens the replicas, rebuilding the index if necessary. Falls back to an in-memory index if
     /// the one on disk cannot be written: see `compaction/renewal.rs`.
     pub fn reopen(&mut self) -> Result<()> {
+        self.replicas.clear();
+        self.pending_commits.clear();
+        // After a failed replay this forces a rebuild. Replaying the whole log over the remaining
+        // rows would take the entries of past merges for removed ones.
+        lock(&self.disk).undo();
+
         if self.is_fast_path() {
             return self.open_trees();
         }

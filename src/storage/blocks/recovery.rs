@@ -91,7 +91,7 @@ pub fn repair_torn_patterns(
 fn is_intact(head: &Head, blocks: &[EncodedBlock]) -> bool {
     let are_adjacent = |(lower, upper): (&EncodedBlock, &EncodedBlock)| matches!(upper.decode(&lower.end), Ok(block) if block.start == lower.end);
     matches!(pairs_of(blocks), Ok(pairs) if checksum(&pairs) == head.checksum)
-        && blocks.iter().zip(&blocks[1..]).all(are_adjacent)
+        && blocks.iter().zip(blocks.iter().skip(1)).all(are_adjacent)
 }
 
 /// Returns the pairs with which the head of a torn pattern was written.

@@ -240,6 +240,8 @@ impl WriterThread {
             self.reopen()?;
         }
 
+        self.finish_merges();
+
         // Readers have used the checkpoint until now. Switch them to the full index.
         self.publish_reader();
         Ok(())

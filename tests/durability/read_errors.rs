@@ -1,23 +1,42 @@
-//! Fails each read of the log in turn, while a store recovers from a crash.
+//! Fails each read of the log in turn, while a store recovers from a crash or is in use.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use consilience::model::{Change, Digest, ReplicaId, SpaceName};
-use consilience::replica::Replica;
+use consilience::model::{Change, Digest, Observation, ReplicaId, SpaceName};
+use consilience::replica::{Memory, Replica};
 use consilience::sim::CrashingIndex;
 use consilience::storage::{Disk, Files, SpaceStorage, TemporaryFiles, lock};
 use consilience::writer::{Identity, IndexSource, Writer};
 
-use crate::support::{self, episodes, pattern, replica};
+use crate::support::{self, episodes, pattern, replica, text};
 
 /// A log in which exactly one read fails.
 struct FlakyLog {
     files: TemporaryFiles,
     reads: AtomicUsize,
     failing_read: usize,
+}
+
+impl FlakyLog {
+    fn new(files: &TemporaryFiles, failing_read: usize) -> Arc<Self> {
+        Arc::new(Self {
+            files: files.copy(),
+            reads: AtomicUsize::new(0),
+            failing_read,
+        })
+    }
+
+    fn open(self: &Arc<Self>, index: &CrashingIndex) -> Option<Writer> {
+        let source = IndexSource::Open(Arc::new(index.clone()));
+        Writer::open(self.clone(), source, Identity::new().unwrap(), 0).ok()
+    }
+
+    fn has_failed(&self) -> bool {
+        self.reads.load(Ordering::Relaxed) > self.failing_read
+    }
 }
 
 impl Files for FlakyLog {
@@ -61,7 +80,7 @@ impl Files for FlakyLog {
     }
 }
 
-/// Returns a log with a snapshot, events and merges, the index after each commit, and the last root.
+/// Returns a log with a snapshot, events and merges, the index after each commit, and the root.
 fn history(space: &SpaceName) -> (TemporaryFiles, Vec<CrashingIndex>, Digest) {
     let files = TemporaryFiles::default();
     let index = CrashingIndex::default();
@@ -101,15 +120,10 @@ fn a_read_error_during_recovery_loses_nothing() {
         for failing_read in 0.. {
             let case = format!("read {failing_read} fails, {commits} commits are indexed");
             let index = index.copy();
-            let log = Arc::new(FlakyLog {
-                files: files.copy(),
-                reads: AtomicUsize::new(0),
-                failing_read,
-            });
+            let log = FlakyLog::new(&files, failing_read);
 
             // This process may report the error, but the next one has to find everything.
-            let source = IndexSource::Open(Arc::new(index.clone()));
-            if let Ok(writer) = Writer::open(log.clone(), source, Identity::new().unwrap(), 0)
+            if let Some(writer) = log.open(&index)
                 && let Ok(totals) = writer.totals(&space)
             {
                 assert_eq!(totals, (root, 2), "{case}");
@@ -117,9 +131,69 @@ fn a_read_error_during_recovery_loses_nothing() {
             let writer = support::writer(log.files.clone(), index);
             assert_eq!(writer.totals(&space).unwrap(), (root, 2), "{case}");
 
-            if log.reads.load(Ordering::Relaxed) <= failing_read {
+            if !log.has_failed() {
                 break;
             }
         }
     }
+}
+
+#[test]
+fn a_read_error_during_a_sync_or_a_compaction_loses_nothing() {
+    let space = SpaceName::new("space").unwrap();
+    let mut peer = replica(2);
+    let mut stages = Vec::new();
+    for (step, id) in ["p", "q", "p", "q", "p"].into_iter().enumerate() {
+        let observation = Observation {
+            pattern: pattern(id),
+            episodes: episodes(&[&step.to_string()]),
+            description: Some(text(id)),
+            opinion: None,
+            weight: None,
+            at: None,
+        };
+        let events = peer.write(&Change::Observe(observation), 1).unwrap();
+        match step {
+            1 | 2 => peer.rewrite_log().unwrap(),
+            3 => peer.add_forks([events[0].dot.actor]).unwrap(),
+            _ => {}
+        }
+        stages.push(support::resume(&peer, 3));
+    }
+
+    for failing_read in 0.. {
+        let log = FlakyLog::new(&TemporaryFiles::default(), failing_read);
+        let index = CrashingIndex::default();
+        let writer = twice(|| log.open(&index));
+        twice(|| writer.create_space(&space).ok());
+        let check = |writer: &Writer, peer: &Replica<Memory>| {
+            for id in ["p", "q"].map(pattern) {
+                let stored = twice(|| writer.get(&space, &id).ok());
+                assert_eq!(stored, peer.get(&id).unwrap(), "read {failing_read} fails");
+            }
+        };
+
+        for stage in &stages {
+            twice(|| {
+                let mut peer = support::resume(stage, 4);
+                writer.run(&space, move |own| own.pull_from(&mut peer)).ok()
+            });
+            check(&writer, stage);
+            twice(|| writer.compact().ok());
+            check(&writer, stage);
+
+            let rebuilt = support::writer(log.files.copy(), CrashingIndex::default());
+            check(&rebuilt, stage);
+        }
+
+        if !log.has_failed() {
+            break;
+        }
+    }
+}
+
+/// Repeats a call if it fails, which only one call can.
+#[track_caller]
+fn twice<T>(call: impl Fn() -> Option<T>) -> T {
+    call().or_else(call).unwrap()
 }

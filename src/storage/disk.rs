@@ -600,7 +600,12 @@ impl Disk {
         }
 
         let raised = self.reader.files.raise_format(format);
-        raised.inspect_err(|error| self.write_failure = Some(copy_error(error)))
+        raised.inspect_err(|error| self.fail_commit(error))
+    }
+
+    /// Makes the next commit fail with `error`, so that none of its changes is stored.
+    pub(super) fn fail_commit(&mut self, error: &io::Error) {
+        self.write_failure = Some(copy_error(error));
     }
 
     /// Fails after a failed write, because later records would depend on the ones that were lost.

@@ -64,6 +64,11 @@ impl SpaceStorage {
         lock(&self.disk).reader.files.format()
     }
 
+    /// Makes the next commit fail with `error`, so that none of its changes is stored.
+    pub fn fail_commit(&self, error: &io::Error) {
+        lock(&self.disk).fail_commit(error);
+    }
+
     /// Whether the space has changed since the last call of [`SpaceStorage::take_changed`].
     pub fn is_changed(&self) -> bool {
         self.space(&mut lock(&self.disk), |space| space.is_changed)

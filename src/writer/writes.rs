@@ -4,6 +4,7 @@
 //! fails. Manual writes also update the tombstones of the space in the same commit.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::{Arc, OnceLock};
 
 use super::error::{Error, ErrorKind, Result, closed};
@@ -476,7 +477,6 @@ impl WriterThread {
         if self.replicas.contains_key(&tombstone_space) {
             let nonce = random()?;
             for (change, at) in changes {
-                // An unreadable pattern needs no update, because the change itself will fail.
                 let mut source = Changed {
                     writer: self,
                     space,
@@ -503,7 +503,8 @@ impl WriterThread {
         for (update, at) in updates {
             if let Err(error) =
                 self.write_each(tombstone_space, [update].iter(), |replica, update| {
-                    replica.write(update, at)
+                    let written = replica.write(update, at);
+                    for_tombstone(replica, written)
                 })
             {
                 tracing::warn!(%error, "cannot update a tombstone; engines may restore a removed pattern or suppress a new one");
@@ -612,7 +613,7 @@ impl Changed<'_> {
     fn read(&mut self, space: &SpaceName, sought: Option<&BTreeSet<EpisodeId>>) -> Option<Pattern> {
         let replica = self.writer.replica(space).ok()?;
         match sought {
-            Some(sought) => replica.excerpt(self.id, sought).ok()?,
+            Some(sought) => for_tombstone(replica, replica.excerpt(self.id, sought)).ok()?,
             None => readable(replica, self.id),
         }
     }
@@ -633,7 +634,23 @@ impl tombstone::Source for Changed<'_> {
     }
 }
 
-/// Returns a pattern or tombstone, or `None` if it is missing or unreadable.
+/// Returns a pattern or tombstone, or `None` if it is missing or unreadable: see [`for_tombstone`].
 fn readable(space: &SpaceReplica, id: &PatternId) -> Option<Pattern> {
-    space.get(id).ok().flatten()
+    for_tombstone(space, space.get(id)).ok().flatten()
+}
+
+/// Passes on the result of a read or write that keeps a tombstone up to date.
+///
+/// Callers carry on after an error, because damage must not prevent a change. Any other I/O error
+/// may go away, so it fails the whole commit. A removal would otherwise be stored without its undo.
+fn for_tombstone<T>(
+    space: &SpaceReplica,
+    result: Result<T, replica::Error>,
+) -> Result<T, replica::Error> {
+    if let Err(replica::Error::Storage(error)) = &result
+        && error.kind() != io::ErrorKind::InvalidData
+    {
+        space.storage().fail_commit(error);
+    }
+    result
 }

@@ -9,6 +9,7 @@ use consilience::model::{Change, Digest, Observation, ReplicaId, SpaceName};
 use consilience::replica::{Memory, Replica};
 use consilience::sim::CrashingIndex;
 use consilience::storage::{Disk, Files, SpaceStorage, TemporaryFiles, lock};
+use consilience::tombstone;
 use consilience::writer::{Identity, IndexSource, Writer};
 
 use crate::support::{self, episodes, pattern, replica, text};
@@ -144,15 +145,7 @@ fn a_read_error_during_a_sync_or_a_compaction_loses_nothing() {
     let mut peer = replica(2);
     let mut stages = Vec::new();
     for (step, id) in ["p", "q", "p", "q", "p"].into_iter().enumerate() {
-        let observation = Observation {
-            pattern: pattern(id),
-            episodes: episodes(&[&step.to_string()]),
-            description: Some(text(id)),
-            opinion: None,
-            weight: None,
-            at: None,
-        };
-        let events = peer.write(&Change::Observe(observation), 1).unwrap();
+        let events = peer.write(&observe(id, &step.to_string()), 1).unwrap();
         match step {
             1 | 2 => peer.rewrite_log().unwrap(),
             3 => peer.add_forks([events[0].dot.actor]).unwrap(),
@@ -196,4 +189,59 @@ fn a_read_error_during_a_sync_or_a_compaction_loses_nothing() {
 #[track_caller]
 fn twice<T>(call: impl Fn() -> Option<T>) -> T {
     call().or_else(call).unwrap()
+}
+
+#[test]
+fn a_read_error_never_separates_a_change_from_its_tombstone() {
+    let space = SpaceName::new("space").unwrap();
+    let tombstones = tombstone::space_of(&space);
+    let id = pattern("p");
+    let write = |writer: &Writer, change| writer.write(&space, Arc::new(vec![(change, 1)])).ok();
+
+    // Whether the pattern and its tombstone have a text after each step, and how many episodes.
+    let run = |log: &Arc<FlakyLog>| {
+        let writer = twice(|| log.open(&CrashingIndex::default()));
+        twice(|| writer.create_space(&space).ok());
+        let removal = Arc::new(vec![(Change::Remove(id.clone()), 1)]);
+        let steps: [&dyn Fn() -> Option<usize>; 5] = [
+            &|| write(&writer, observe("p", "first")),
+            &|| {
+                writer
+                    .forget(space.clone(), vec![id.clone()], "me".into())
+                    .ok()
+            },
+            &|| write(&writer, observe("p", "second")),
+            &|| write(&writer, Change::Retract(id.clone(), episodes(&["second"]))),
+            &|| writer.remove_forever(space.clone(), removal.clone()).ok(),
+        ];
+        twice(|| writer.create_space(&tombstones).ok());
+        steps.map(|step| {
+            assert_eq!(twice(step), 1, "read {} fails", log.failing_read);
+            [&space, &tombstones].map(|name| {
+                let stored = twice(|| writer.get(name, &id).ok())?;
+                Some((stored.text.is_some(), stored.episodes.len()))
+            })
+        })
+    };
+
+    let expected = run(&FlakyLog::new(&TemporaryFiles::default(), usize::MAX));
+    assert!(matches!(expected[1], [None, Some((true, _))]));
+    for failing_read in 0.. {
+        let log = FlakyLog::new(&TemporaryFiles::default(), failing_read);
+        assert_eq!(run(&log), expected, "read {failing_read} fails");
+        if !log.has_failed() {
+            break;
+        }
+    }
+}
+
+fn observe(id: &str, episode: &str) -> Change {
+    Change::Observe(Observation {
+        pattern: pattern(id),
+        episodes: episodes(&[episode]),
+        description: Some(text(id)),
+        opinion: None,
+        weight: None,
+        at: None,
+    })
 }

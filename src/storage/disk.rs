@@ -4,6 +4,9 @@
 //! batch. A commit syncs the log and then applies the batch, so the index is never ahead of the
 //! durable log. `disk/rotation.rs` starts and deletes log files, and `drops.rs` describes how a
 //! space leaves the log.
+//!
+//! The index can hold what a damaged log has lost, so a read of the log that merely fails is never
+//! a reason to discard it: see [`Disk::check_log_reads`].
 
 mod damage;
 mod rotation;
@@ -83,6 +86,8 @@ pub struct Disk {
     write_failure: Option<io::Error>,
     /// The position at which the replay starts. Only set while the replicas are being opened.
     replayed_from: Option<Position>,
+    /// Whether the next commit is the first of a replay, and must remove the position of the index.
+    must_remove_position: bool,
 }
 
 /// The in-memory state of a space.
@@ -191,6 +196,7 @@ impl Disk {
             index_failure: None,
             write_failure: None,
             replayed_from: None,
+            must_remove_position: false,
         };
 
         // A damaged row, whether found now or later, invalidates the whole index.
@@ -213,13 +219,15 @@ impl Disk {
             position = None;
         }
 
+        disk.check_log_reads()?;
         disk.log.truncate_torn_tail(position.unwrap_or(0))?;
         if let Some(position) = position.filter(|at| disk.is_in_log(*at)) {
             let loaded = disk.load(Some(position));
-            match loaded.and_then(|()| disk.repair_torn_patterns(position)) {
-                Ok(()) => return Ok(disk),
-                Err(error) => tracing::warn!(%error, "cannot load the index; it will be rebuilt"),
-            }
+            let Err(error) = loaded.and_then(|()| disk.repair_torn_patterns(position)) else {
+                return Ok(disk);
+            };
+            disk.check_log_reads()?;
+            tracing::warn!(%error, "cannot load the index; it will be rebuilt");
         }
 
         disk.reader.index.clear()?;
@@ -227,6 +235,23 @@ impl Disk {
         disk.load(None)?;
         disk.rebuild = (disk.unindexed > 0).then(|| Rebuild::new(cause, disk.unindexed));
         Ok(disk)
+    }
+
+    /// Whether `index` records a position in a log. One that was cleared does not.
+    pub fn has_position(index: &dyn Index) -> bool {
+        matches!(position(index), Ok(Some(_)))
+    }
+
+    /// Fails if a read of the log has failed since opening or [`Disk::undo`], for another reason
+    /// than damage. Commits then fail until the next undo.
+    ///
+    /// Call this before blaming the index for a step of recovery that reads both.
+    pub fn check_log_reads(&mut self) -> io::Result<()> {
+        let Some(error) = self.log.take_read_failure() else {
+            return Ok(());
+        };
+        self.fail_commit(&error);
+        Err(error)
     }
 
     /// Compares the start of the log with an index at `position`, where an earlier version may have
@@ -650,12 +675,16 @@ impl Disk {
         Ok(())
     }
 
-    fn apply_to_index(&self, mut batch: Batch) -> io::Result<()> {
+    fn apply_to_index(&mut self, mut batch: Batch) -> io::Result<()> {
         debug_assert_eq!(
             self.log.unsynced(),
             0,
             "the index would be ahead of the log"
         );
+        if std::mem::take(&mut self.must_remove_position) {
+            self.set_position(None)?;
+        }
+
         let rest = split_off_restorations(&mut batch);
         if self.has_blocks && batch.keys().any(|key| rows::is_block(key)) {
             self.reader.change_blocks(batch)?;
@@ -693,9 +722,12 @@ impl Disk {
 
     /// Rolls back all changes since the last commit. The replicas must be reopened. Readers may be
     /// using the index, so an unusable one is only marked for a rebuild.
-    pub fn undo(&mut self) {
+    ///
+    /// Fails if the log cannot be read. Nothing can be committed until a later undo succeeds.
+    pub fn undo(&mut self) -> io::Result<()> {
         self.discard_staged();
         self.write_failure = None;
+        self.log.take_read_failure();
 
         // Reload the spaces, because their in-memory state still reflects the discarded changes.
         let reloaded = position(&*self.reader.index).and_then(|position| match position {
@@ -703,18 +735,18 @@ impl Disk {
             _ => Err(damaged("it has no position in the log")),
         });
         if let Err(error) = reloaded {
+            self.check_log_reads()?;
             self.index_failure.get_or_insert(error);
         }
+        Ok(())
     }
 
     /// Begins a replay. Call this before opening the replicas, and [`Disk::end_replay`] afterwards.
-    /// If the process exits in between, the index is rebuilt, because only some spaces may have
-    /// replayed the log.
+    /// If the replay is interrupted after its first commit, the index is rebuilt, because only some
+    /// spaces may have replayed the log.
     pub fn start_replay(&mut self) -> io::Result<()> {
         self.replayed_from = Some(position(&*self.reader.index)?.unwrap_or(self.log.start()));
-        if !self.is_index_complete()? {
-            self.set_position(None)?;
-        }
+        self.must_remove_position = !self.is_index_complete()?;
         Ok(())
     }
 
@@ -796,8 +828,8 @@ impl Disk {
         };
 
         while position < self.log.end() {
-            match self.log.read(position) {
-                Ok(raw) if raw.is_start || raw.space == END => position = raw.next,
+            match self.log.read_intact(position)? {
+                Some(raw) if raw.is_start || raw.space == END => position = raw.next,
                 _ => return Ok(false),
             }
         }

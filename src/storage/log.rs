@@ -27,10 +27,11 @@ mod segments;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use self::files::Files;
+use super::sharing::copy_error;
 use crate::platform::is_bad_sector;
 use crate::replica::Position;
 
@@ -75,6 +76,8 @@ pub struct Log {
     /// The size in bytes of the next first read. Adjacent records tend to have similar lengths, and
     /// reading [`FIRST_READ`] bytes for each short one would dominate a scan.
     read_size: AtomicUsize,
+    /// See [`Log::take_read_failure`].
+    read_failure: OnceLock<io::Error>,
 }
 
 /// A record in the log.
@@ -143,6 +146,7 @@ impl Log {
             last: None,
             must_truncate_tail: false,
             read_size: AtomicUsize::new(FIRST_READ),
+            read_failure: OnceLock::new(),
         };
 
         if log.starts.is_empty() {
@@ -326,7 +330,7 @@ impl Log {
                 Err(error) if error.kind() == io::ErrorKind::NotFound && at >= self.start() => {
                     return Err(damaged(at));
                 }
-                raw => raw?,
+                raw => raw.inspect_err(|error| self.note_failure(at, error))?,
             };
             let read_size = (2 * raw.bytes.len()).clamp(SECTOR, FIRST_READ);
             self.read_size.store(read_size, Ordering::Relaxed);
@@ -345,11 +349,26 @@ impl Log {
     /// that cannot be opened, say nothing about the record.
     pub(super) fn read_intact(&self, at: Position) -> io::Result<Option<RawRecord>> {
         match self.read(at) {
-            Err(error) if error.kind() == io::ErrorKind::InvalidData || at < self.start() => {
-                Ok(None)
-            }
+            Err(error) if self.is_permanent(at, &error) => Ok(None),
             result => result.map(Some),
         }
+    }
+
+    /// Whether a read at this position has failed because its record is damaged or deleted.
+    fn is_permanent(&self, at: Position, error: &io::Error) -> bool {
+        error.kind() == io::ErrorKind::InvalidData || at < self.start()
+    }
+
+    fn note_failure(&self, at: Position, error: &io::Error) {
+        if !self.is_permanent(at, error) {
+            self.read_failure.get_or_init(|| copy_error(error));
+        }
+    }
+
+    /// Returns the error of the first read since the previous call that has failed for a reason
+    /// that may go away, such as a lack of file descriptors.
+    pub fn take_read_failure(&mut self) -> Option<io::Error> {
+        self.read_failure.take()
     }
 
     /// The first position at or after `from` that holds a valid record.
@@ -358,13 +377,15 @@ impl Log {
             return Ok(Some(from));
         }
 
-        let lengths = self.files.list()?;
+        let note_failure = |error: &io::Error| self.note_failure(from.max(self.start()), error);
+        let lengths = self.files.list().inspect_err(note_failure)?;
         for start in self.starts.range(self.file_start(from)..) {
             let first = from.max(*start);
             let length = lengths
                 .get(start)
                 .map_or(0, |length| (start + length).saturating_sub(first));
-            let (bytes, _) = read_around_damage(&*self.files, first, length)?;
+            let (bytes, _) =
+                read_around_damage(&*self.files, first, length).inspect_err(note_failure)?;
             for (at, header) in (first..).zip(bytes.windows(HEADER)) {
                 if record_length(at, header).is_ok() && self.read_intact(at)?.is_some() {
                     return Ok(Some(at));

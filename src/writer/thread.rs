@@ -239,16 +239,20 @@ impl WriterThread {
     pub fn reopen(&mut self) -> Result<()> {
         self.replicas.clear();
         self.pending_commits.clear();
-        // After a failed replay this forces a rebuild. Replaying the whole log over the remaining
-        // rows would take the entries of past merges for removed ones.
-        lock(&self.disk).undo();
+        // After a replay that was partly committed, this forces a rebuild. Replaying the whole log
+        // over the remaining rows would take the entries of past merges for removed ones.
+        let undone = lock(&self.disk).undo();
 
         if self.is_fast_path() {
             return self.open_trees();
         }
 
-        if !lock(&self.disk).must_rebuild() && self.open_replicas().is_ok() {
-            return Ok(());
+        if !lock(&self.disk).must_rebuild() {
+            undone?;
+            if self.open_replicas().is_ok() {
+                return Ok(());
+            }
+            lock(&self.disk).check_log_reads()?;
         }
 
         self.rebuild()

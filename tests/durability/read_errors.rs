@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -11,22 +12,28 @@ use consilience::sim::CrashingIndex;
 use consilience::storage::{Disk, Files, SpaceStorage, TemporaryFiles, lock};
 use consilience::tombstone;
 use consilience::writer::{Identity, IndexSource, Writer};
+use itertools::Itertools;
 
 use crate::support::{self, episodes, pattern, replica, text};
 
-/// A log in which exactly one read fails.
+/// A log in which some consecutive reads fail.
 struct FlakyLog {
     files: TemporaryFiles,
     reads: AtomicUsize,
-    failing_read: usize,
+    failing_reads: Range<usize>,
 }
 
 impl FlakyLog {
+    /// Copies `files`. Exactly one read of the copy fails.
     fn new(files: &TemporaryFiles, failing_read: usize) -> Arc<Self> {
+        Self::with_outage(files, failing_read..failing_read.saturating_add(1))
+    }
+
+    fn with_outage(files: &TemporaryFiles, failing_reads: Range<usize>) -> Arc<Self> {
         Arc::new(Self {
             files: files.copy(),
             reads: AtomicUsize::new(0),
-            failing_read,
+            failing_reads,
         })
     }
 
@@ -36,13 +43,14 @@ impl FlakyLog {
     }
 
     fn has_failed(&self) -> bool {
-        self.reads.load(Ordering::Relaxed) > self.failing_read
+        self.reads.load(Ordering::Relaxed) > self.failing_reads.start
     }
 }
 
 impl Files for FlakyLog {
     fn read(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.reads.fetch_add(1, Ordering::Relaxed) == self.failing_read {
+        let read = self.reads.fetch_add(1, Ordering::Relaxed);
+        if self.failing_reads.contains(&read) {
             return Err(io::Error::other("too many open files"));
         }
         self.files.read(at, buffer)
@@ -139,6 +147,108 @@ fn a_read_error_during_recovery_loses_nothing() {
     }
 }
 
+/// Returns a log of two files, the index after each commit, and a position in each event.
+fn history_of_two_files(space: &SpaceName) -> (TemporaryFiles, Vec<CrashingIndex>, Vec<u64>) {
+    let files = TemporaryFiles::default();
+    let index = CrashingIndex::default();
+    let disk = Disk::open(Arc::new(files.clone()), Arc::new(index.clone())).unwrap();
+    let disk = Arc::new(Mutex::new(disk));
+    let storage = SpaceStorage::open(disk.clone(), space).unwrap();
+    let mut own = Replica::open(space.as_str(), ReplicaId(1), storage, Box::new(|| 1)).unwrap();
+
+    let mut indexes = Vec::new();
+    let mut events = Vec::new();
+    for (number, id) in CITED.into_iter().enumerate() {
+        let change = Change::Cite(pattern(id), episodes(&[id]));
+        own.write(&change, 1).unwrap();
+        let mut disk = lock(&disk);
+        events.push(disk.log().end() - 1);
+        disk.mark_end().unwrap();
+        indexes.push(index.copy());
+        if number == 0 {
+            disk.seal_files().unwrap();
+        }
+    }
+    (files, indexes, events)
+}
+
+/// The patterns of [`history_of_two_files`]. The first one is in a file of its own.
+const CITED: [&str; 3] = ["p", "q", "r"];
+
+/// Copies a log, and flips a bit at `position`.
+fn with_flipped_bit(files: &TemporaryFiles, position: u64) -> TemporaryFiles {
+    let copy = TemporaryFiles::default();
+    for (start, length) in files.list().unwrap() {
+        let mut bytes = vec![0; usize::try_from(length).unwrap()];
+        files.read(start, &mut bytes).unwrap();
+        if (start..start + length).contains(&position) {
+            bytes[usize::try_from(position - start).unwrap()] ^= 1;
+        }
+        copy.create(start).unwrap();
+        copy.tear(&bytes);
+    }
+    copy
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_read_error_does_not_discard_an_index_that_has_what_the_log_has_lost() {
+    let space = SpaceName::new("space").unwrap();
+    let (files, indexes, events) = history_of_two_files(&space);
+    let without_first_file = files.copy();
+    without_first_file.delete(0).unwrap();
+
+    // An index that is behind the log makes the store replay the rest.
+    let cases = [
+        ("no first file", without_first_file, 1..3),
+        (
+            "damaged first file",
+            with_flipped_bit(&files, events[0]),
+            0..3,
+        ),
+        (
+            "damaged last file",
+            with_flipped_bit(&files, events[1]),
+            1..3,
+        ),
+    ];
+    for (damage, files, commits) in cases {
+        for (commit, outage) in commits.cartesian_product([1, 2, 5, 1000]) {
+            for first in 0.. {
+                let case = format!("{damage}, index {commit}, {outage} reads fail from {first}");
+                let index = indexes[commit].copy();
+                let log = FlakyLog::with_outage(&files, first..first + outage);
+                let check = |writer: &Writer, may_fail: bool| {
+                    for id in CITED.map(pattern) {
+                        match writer.get(&space, &id) {
+                            Ok(stored) => assert!(stored.is_some(), "{id} is lost: {case}"),
+                            Err(error) => assert!(may_fail, "{error}: {case}"),
+                        }
+                    }
+                };
+
+                let writer = log.open(&index);
+                assert!(writer.is_some() || outage > 1, "{case}");
+                if let Some(writer) = writer {
+                    // A failed commit makes the running store recover.
+                    log.files.set_free(Some(0));
+                    let change = Arc::new(vec![(observe("rejected", "episode"), 1)]);
+                    writer.write(&space, change.clone()).unwrap_err();
+                    log.files.set_free(None);
+                    let is_written = (0..3).any(|_| writer.write(&space, change.clone()).is_ok());
+                    assert!(is_written || outage > 1, "{case}");
+                    check(&writer, outage > 1);
+                }
+                check(&support::writer(log.files.clone(), index), false);
+
+                if !log.has_failed() {
+                    break;
+                }
+            }
+        }
+    }
+}
+
 #[test]
 fn a_read_error_during_a_sync_or_a_compaction_loses_nothing() {
     let space = SpaceName::new("space").unwrap();
@@ -216,7 +326,7 @@ fn a_read_error_never_separates_a_change_from_its_tombstone() {
         ];
         twice(|| writer.create_space(&tombstones).ok());
         steps.map(|step| {
-            assert_eq!(twice(step), 1, "read {} fails", log.failing_read);
+            assert_eq!(twice(step), 1, "reads {:?} fail", log.failing_reads);
             [&space, &tombstones].map(|name| {
                 let stored = twice(|| writer.get(name, &id).ok())?;
                 Some((stored.text.is_some(), stored.episodes.len()))

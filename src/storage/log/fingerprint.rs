@@ -57,10 +57,8 @@ impl RangeChecksum {
         })
     }
 
-    fn matches(&self, files: &dyn Files) -> bool {
-        Self::empty(self.start)
-            .extended(files, self.end)
-            .is_ok_and(|actual| actual == *self)
+    fn matches(&self, files: &dyn Files) -> io::Result<bool> {
+        Ok(Self::empty(self.start).extended(files, self.end)? == *self)
     }
 }
 
@@ -105,11 +103,13 @@ impl Fingerprint {
             .map_or(0, |(start, length)| start + length);
 
         let sealed = self.sealed.iter().filter(|range| range.end > log_start);
-        let ranges = sealed.chain([&self.active]);
-        Ok(ranges
-            .filter(|range| range.end > log_end || !range.matches(files))
-            .copied()
-            .collect())
+        let mut mismatches = Vec::new();
+        for range in sealed.chain([&self.active]) {
+            if range.end > log_end || !range.matches(files)? {
+                mismatches.push(*range);
+            }
+        }
+        Ok(mismatches)
     }
 
     /// Whether the log still has the content that this fingerprint was computed from.

@@ -30,19 +30,21 @@ const FAST_PATH_TIME: Duration = Duration::from_millis(250);
 /// takes about 10 µs.
 const UNINDEXED_BASE: usize = 1000;
 
-/// Opens the log with `index`. A failure could be damage in either, so it is retried with an empty
-/// in-memory index.
+/// Opens the log with `index`, and tries again after a failure. If `index` has nothing to keep, the
+/// disk may be too full for it, so the second attempt uses an empty index in memory.
 fn open_disk(
     files: &Arc<dyn Files>,
-    index: Arc<dyn Index>,
+    mut index: Arc<dyn Index>,
     sled: Option<&Arc<SledIndex>>,
 ) -> Result<(Disk, Arc<dyn Index>)> {
     if let Ok(disk) = Disk::open(files.clone(), index.clone()) {
         return Ok((disk, index));
     }
 
-    drop(index);
-    let index = fall_back_to_memory(sled);
+    if !Disk::has_position(&*index) {
+        drop(index);
+        index = fall_back_to_memory(sled);
+    }
     Ok((Disk::open(files.clone(), index.clone())?, index))
 }
 

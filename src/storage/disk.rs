@@ -5,8 +5,8 @@
 //! durable log. `disk/rotation.rs` starts and deletes log files, and `drops.rs` describes how a
 //! space leaves the log.
 //!
-//! The index can hold what a damaged log has lost, so a read of the log that merely fails is never
-//! a reason to discard it: see [`Disk::check_log_reads`].
+//! The index can hold what a damaged log has lost, so recovery does not blame it for a temporary
+//! error in reading the log: see [`Disk::check_log_reads`].
 
 mod damage;
 mod rotation;
@@ -242,8 +242,8 @@ impl Disk {
         matches!(position(index), Ok(Some(_)))
     }
 
-    /// Fails if a read of the log has failed since opening or [`Disk::undo`], for another reason
-    /// than damage. Commits then fail until the next undo.
+    /// Fails if a read of the log has met a temporary error since the previous call or
+    /// [`Disk::undo`]. Commits then fail until the next undo.
     ///
     /// Call this before blaming the index for a step of recovery that reads both.
     pub fn check_log_reads(&mut self) -> io::Result<()> {

@@ -213,7 +213,8 @@ impl WriterThread {
             });
         }
 
-        let is_write = has_write_failed || disk.log().unsynced() > 0;
+        // After a failed recovery, the disk also refuses the commits of jobs that only read.
+        let is_write = self.failure.is_none() && (has_write_failed || disk.log().unsynced() > 0);
         let start = Instant::now();
         let result = disk.commit();
         if is_write {
@@ -239,6 +240,7 @@ impl WriterThread {
     pub fn reopen(&mut self) -> Result<()> {
         self.replicas.clear();
         self.pending_commits.clear();
+        self.compaction.interrupt();
         // After a replay that was partly committed, this forces a rebuild. Replaying the whole log
         // over the remaining rows would take the entries of past merges for removed ones.
         let undone = lock(&self.disk).undo();
@@ -248,6 +250,7 @@ impl WriterThread {
         }
 
         if !lock(&self.disk).must_rebuild() {
+            // The other paths open the disk anew, so only this one depends on the undo.
             undone?;
             if self.open_replicas().is_ok() {
                 return Ok(());
@@ -305,7 +308,6 @@ impl WriterThread {
             .spaces()
             .map(|(number, name)| (number, name.clone()))
             .collect();
-        self.compaction.interrupt();
         let is_index_behind = !lock(&self.disk).is_index_complete()?;
         lock(&self.disk).start_replay()?;
         for (number, name) in names {

@@ -159,7 +159,7 @@ pub enum Verb {
         #[arg(long)]
         confidence: bool,
     },
-    /// Remove patterns (facts can be restored)
+    /// Remove patterns, or move facts to the trash
     Remove(changes::Remove),
     /// Replace the text of a fact
     Correct {
@@ -179,10 +179,11 @@ pub enum Verb {
     },
     /// List or restore removed facts
     ///
-    /// Facts removed by `remove`, by an assistant or in the web UI can be restored for
-    /// 90 days. A consolidation engine, which repeatedly reports everything it knows, cannot
-    /// recreate a manually removed pattern until most of its evidence is new. The list also
-    /// includes removed patterns that engines still report, and those that were removed forever.
+    /// Facts removed by an assistant, in the web UI, or by `remove` without --all or --forever can
+    /// be restored for 90 days. A consolidation engine, which repeatedly reports everything it
+    /// knows, cannot recreate a manually removed pattern until most of its evidence is new. The
+    /// list also includes removed patterns that engines still report, and those that were removed
+    /// forever.
     Removed {
         /// Only include facts that contain all of these words
         words: Vec<String>,

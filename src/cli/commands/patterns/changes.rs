@@ -161,13 +161,14 @@ pub struct Remove {
     /// The ids of the patterns
     #[arg(required_unless_present_any = ["all", "name"], conflicts_with = "all", value_name = "PATTERN")]
     patterns: Vec<String>,
-    /// Remove all patterns in the space given by --space, on all nodes
+    /// Remove all patterns in the space given by --space, on all nodes. Bypasses the trash
     #[arg(long)]
     all: bool,
     #[command(flatten)]
     belief: WholeBelief,
     /// Keep engines from storing the same meaning again, whatever evidence they find, until
-    /// `removed --bring-back`. Keeps the embedding. Also accepts patterns that are already removed
+    /// `removed --bring-back`. Keeps the embedding, but not the text. Also accepts patterns that
+    /// are already removed
     #[arg(long, conflicts_with_all = ["all", "name"])]
     forever: bool,
     /// Remove all facts that are about this name or mention it. Lists them first and asks for
@@ -178,7 +179,7 @@ pub struct Remove {
     /// history of all facts
     #[arg(long, requires = "name")]
     pub erase: bool,
-    /// Do not ask for confirmation with --about or --belief
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
 }
@@ -212,8 +213,8 @@ fn remove_in(store: &Store, options: &Remove, cli: &Cli) -> Result<()> {
 
     let space = space(cli, store)?;
     // Resolve all ids first, so that nothing is removed if one is unknown.
-    let ids = if *all {
-        ids::all(&space)?
+    let (ids, is_wider) = if *all {
+        (ids::all(&space)?, false)
     } else {
         let ids = patterns.iter().map(|id| {
             if options.forever && space.trash().was_removed(id)? {
@@ -223,11 +224,18 @@ fn remove_in(store: &Store, options: &Remove, cli: &Cli) -> Result<()> {
         });
         let named = ids.collect::<Result<Vec<_>>>()?;
         let selected = belief.all(&space, named.clone())?;
-        if show_wider_selection(&space, &named, &selected)? && !options.yes {
-            ask_in_terminal("Remove", selected.len())?;
-        }
-        selected
+        let is_wider = show_wider_selection(&space, &named, &selected)?;
+        (selected, is_wider)
     };
+
+    let loses_text = (*all || options.forever) && includes_stored_fact(&space, &ids);
+    if loses_text {
+        let option = if *all { "--all" } else { "--forever" };
+        say!("{option} bypasses the trash, so only a backup can restore the text of these facts");
+    }
+    if (is_wider || loses_text) && !options.yes {
+        ask_in_terminal("Remove", ids.len())?;
+    }
 
     let memory = command_line_memory(space.clone());
     for batch in ids.chunks(REMOVE_BATCH_SIZE) {
@@ -246,6 +254,13 @@ fn remove_in(store: &Store, options: &Remove, cli: &Cli) -> Result<()> {
         !all || space.is_empty()?,
         format!("damaged patterns remain: run `{}`", command("verify", cli)),
     )
+}
+
+/// Whether any id belongs to an entity, fact or relation that exists, even if it is unreadable.
+fn includes_stored_fact(space: &Space, ids: &[String]) -> bool {
+    ids.iter()
+        .filter(|id| Kind::of_id(id).is_some())
+        .any(|id| !matches!(space.get(id), Ok(None)))
 }
 
 /// Moves entities, facts and relations to the trash, and removes other patterns without undo.

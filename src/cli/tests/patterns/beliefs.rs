@@ -153,6 +153,40 @@ fn in_a_terminal_only_a_wider_selection_needs_confirmation() {
     }
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn a_removal_that_bypasses_the_trash_warns_and_asks_before_a_fact_is_lost() {
+    for option in ["--all", "--forever"] {
+        let directory = tempfile::tempdir().unwrap();
+        let store = directory.path().join("store");
+        let remove = |id: &str| match option {
+            "--all" => "remove --all --space default".to_owned(),
+            _ => format!("remove --forever {id}"),
+        };
+        let remember = |text| {
+            let fact = json(&ok(&store, &["remember", "--json", text]));
+            remove(fact["pattern"].as_str().unwrap())
+        };
+
+        ok(&store, &["cite", "rain", "ep-1"]);
+        let (code, screen) = in_terminal(&store, &remove("rain"), "");
+        assert!(code == Some(0) && !screen.contains("trash"), "{screen}");
+
+        let command = remember("Likes tea");
+        let (code, screen) = in_terminal(&store, &command, "n\n");
+        assert!(code == Some(1) && screen.contains("[y/N]"), "{screen}");
+        assert!(ok(&store, &["recall"]).contains("Likes tea"));
+        let (code, screen) = in_terminal(&store, &format!("{command} --yes"), "");
+        assert!(code == Some(0) && !screen.contains("[y/N]"), "{screen}");
+
+        // Scripts are only warned.
+        let command = remember("Likes coffee");
+        let message = fails(&store, 0, &command.split(' ').collect::<Vec<_>>());
+        assert!(message.contains("bypasses the trash"), "{message}");
+        assert!(!ok(&store, &["recall"]).contains("Likes"));
+    }
+}
+
 #[test]
 fn beliefs_omits_a_removed_belief_that_another_node_wrote_under_another_id() {
     let directory = tempfile::tempdir().unwrap();

@@ -13,7 +13,9 @@ use consilience::{
 use consilience_memory::Kind;
 use consilience_memory::sharing::yield_to_server;
 use consilience_memory::support::files::{create_files_for, display_name};
-use consilience_memory::support::store::{DEFAULT_SPACE, NODE_KEY_FILE, shared_spaces};
+use consilience_memory::support::store::{
+    CLUSTER_KEY_FILE, DEFAULT_SPACE, NODE_KEY_FILE, shared_spaces,
+};
 use itertools::Itertools;
 
 use crate::failure::{Code, Context, Failure, Result};
@@ -215,6 +217,16 @@ fn is_memory_elsewhere(cli: &Cli, store: &Store) -> Result<bool> {
         }
     }
     Ok(cli.store()?.join(NODE_KEY_FILE).exists())
+}
+
+/// Whether the store has ever been connected, or synced through a remote or a folder.
+pub fn has_keys(store: &Store) -> bool {
+    let Some(directory) = store.directory() else {
+        return false;
+    };
+    [NODE_KEY_FILE, CLUSTER_KEY_FILE]
+        .iter()
+        .any(|key| directory.join(key).exists())
 }
 
 pub fn is_dropped(store: &Store, space: &str) -> bool {

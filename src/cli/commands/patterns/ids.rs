@@ -3,12 +3,12 @@
 
 use consilience::Space;
 use consilience_memory::Kind;
-use consilience_memory::support::store::{CLUSTER_KEY_FILE, NODE_KEY_FILE};
 use itertools::Itertools;
 use strsim::levenshtein;
 use unicode_normalization::UnicodeNormalization;
 
 use crate::failure::{Code, Result, require};
+use crate::stores::source::has_keys;
 use crate::ui::output::printable;
 use crate::ui::terminal::say;
 
@@ -111,13 +111,7 @@ pub fn find_to_erase(space: &Space, id: &str) -> Result<String> {
 
 /// Whether other nodes may have a copy of the space, through the network or a shared folder.
 pub fn may_have_copies(space: &Space) -> bool {
-    let Some(directory) = space.store().directory() else {
-        return false;
-    };
-    let has_key = [NODE_KEY_FILE, CLUSTER_KEY_FILE]
-        .iter()
-        .any(|key| directory.join(key).exists());
-    has_key && !space.name().starts_with('.')
+    has_keys(space.store()) && !space.name().starts_with('.')
 }
 
 /// Looks up a pattern by id, ignoring differences in Unicode normalization. If there is none, calls

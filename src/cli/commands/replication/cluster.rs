@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use consilience::{Admission, Decision, ErrorKind, PeerId, PlacementState, Store};
+use consilience_memory::home::Home;
 use consilience_memory::remotes::Location;
 use consilience_memory::sharing::describe_spaces;
 use consilience_memory::support::store::CLUSTER_KEY_FILE;
@@ -18,15 +19,8 @@ use crate::node::scope::{
 use crate::node::{home, remotes, ticket};
 use crate::options::{Cli, ClusterKey};
 use crate::stores::shared;
-use crate::stores::source::{OTHER_PROCESS_TIMEOUT, open, report_local_spaces, retry};
+use crate::stores::source::{OTHER_PROCESS_TIMEOUT, has_keys, open, report_local_spaces, retry};
 use crate::ui::terminal::{Streams, confirm_if_interactive, say, warn_about_options};
-
-/// Opens and connects the store for a command that only manages membership.
-fn connect(cli: &Cli) -> Result<Store> {
-    let home = home::open(cli)?;
-    home.connect_for_membership()?;
-    Ok(home.store().clone())
-}
 
 pub fn invite(
     address: &[String],
@@ -233,18 +227,42 @@ fn warn_about_unreachable_replicas(store: &Store) {
     }
 }
 
-/// Resolves peer names and partial ids up front, so that an unknown peer fails the command before
-/// it changes anything.
-fn resolve_peers(store: &Store, peers: Vec<String>) -> Result<Vec<PeerId>> {
+/// Resolves a name or a partial id. The store must be connected, unless it has no keys.
+pub fn find_peer(store: &Store, text: &str) -> Result<PeerId> {
+    if has_keys(store) {
+        return Ok(store.cluster().find_peer(text)?);
+    }
+    let why = format!("this store is in no cluster, so it knows no peer \"{text}\"");
+    text.parse().map_err(|_| Failure::new(Code::Invalid, why))
+}
+
+/// Connects the store to manage its membership, and resolves `peers`. An unknown peer fails the
+/// command before it changes anything.
+fn connect_and_resolve(home: &Home, peers: Vec<String>) -> Result<Vec<PeerId>> {
+    let store = home.store();
+    // The first connection creates the keys, after which assistants and hosts open a port.
+    if !has_keys(store) {
+        for peer in &peers {
+            find_peer(store, peer)?;
+        }
+    }
+    home.connect_for_membership()?;
     peers
         .into_iter()
-        .map(|peer| Ok(store.cluster().find_peer(peer)?))
+        .map(|peer| find_peer(store, &peer))
         .collect()
 }
 
 pub fn admit(peers: Vec<String>, admission: Option<String>, cli: &Cli) -> Result<()> {
-    let store = connect(cli)?;
-    for peer in resolve_peers(&store, peers)? {
+    let home = home::open(cli)?;
+    let store = home.store();
+    if peers.is_empty() && admission.is_none() && !has_keys(store) {
+        print_decisions(&[], cli)?;
+        say!("this store is in no cluster");
+        return Ok(());
+    }
+
+    for peer in connect_and_resolve(&home, peers)? {
         store.cluster().admit(&peer)?;
     }
     if let Some(admission) = admission {
@@ -255,18 +273,19 @@ pub fn admit(peers: Vec<String>, admission: Option<String>, cli: &Cli) -> Result
             Admission::Open
         })?;
     }
-    print_membership(&store, cli)
+    print_membership(store, cli)
 }
 
 pub fn revoke(peers: Vec<String>, cli: &Cli) -> Result<()> {
-    let store = connect(cli)?;
-    for peer in resolve_peers(&store, peers)? {
+    let home = home::open(cli)?;
+    let store = home.store();
+    for peer in connect_and_resolve(&home, peers)? {
         store.cluster().revoke(&peer)?;
     }
-    print_membership(&store, cli)?;
+    print_membership(store, cli)?;
 
     if !store.is_attached() {
-        let serve = cli.hint(&serve_again(&store));
+        let serve = cli.hint(&serve_again(store));
         say!("run `{serve}` now, so that the other nodes refuse them too");
     }
     let why = "anyone with the cluster key can rejoin under a new peer id";
@@ -331,14 +350,17 @@ pub fn separate(since: Option<SystemTime>, starts: bool, cli: &Cli) -> Result<()
     Ok(())
 }
 
-fn print_membership(store: &Store, cli: &Cli) -> Result<()> {
-    let decisions = store.cluster().decisions()?;
+fn print_decisions(decisions: &[(PeerId, Decision)], cli: &Cli) -> Result<()> {
     let row = |(id, decision): &(PeerId, Decision)| json!({ "peer_id": id, "decision": decision });
     cli.rows("peer_id=peer decision", decisions.iter().map(row))?;
     if decisions.is_empty() {
         say!("no peers have been explicitly admitted or revoked");
     }
+    Ok(())
+}
 
+fn print_membership(store: &Store, cli: &Cli) -> Result<()> {
+    print_decisions(&store.cluster().decisions()?, cli)?;
     let who = match store.cluster().admission()? {
         Admission::Open => "all peers with the cluster key, except revoked ones",
         Admission::Listed => "only admitted peers",

@@ -7,9 +7,11 @@ use std::time::Duration;
 use consilience::{PeerId, PeerState, PeerStatus, ReplacedPeer, Store};
 use itertools::Itertools;
 
+use super::cluster::find_peer;
 use crate::failure::{Code, Result, ensure, require};
 use crate::node::home;
 use crate::options::Cli;
+use crate::stores::source::has_keys;
 use crate::ui::terminal::{Streams, confirm, is_interactive, say};
 
 /// A dial to a machine that is switched off has failed after this many seconds.
@@ -46,15 +48,22 @@ struct Selection {
 
 pub fn forget(options: &Forget, cli: &Cli) -> Result<()> {
     let home = home::open(cli)?;
-    home.connect_for_membership()?;
     let store = home.store();
-    if options.opinions {
-        wait_for_dials(store)?;
-    }
+    // A store without keys has no peers, and must not become a cluster by being connected.
+    let is_in_cluster = has_keys(store);
+    let (peers, replaced) = if is_in_cluster {
+        home.connect_for_membership()?;
+        if options.opinions {
+            wait_for_dials(store)?;
+        }
+        (store.cluster().peers()?, store.cluster().replaced_peers()?)
+    } else {
+        (Vec::new(), Vec::new())
+    };
     let nodes = Nodes {
         own_replica: store.status_without_roots()?.replica,
-        peers: store.cluster().peers()?,
-        replaced: store.cluster().replaced_peers()?,
+        peers,
+        replaced,
     };
     let mut counts = BTreeMap::new();
     if options.opinions {
@@ -90,7 +99,8 @@ pub fn forget(options: &Forget, cli: &Cli) -> Result<()> {
 
     for peer in selection.peers {
         let peer: PeerId = peer.parse()?;
-        ensure(store.cluster().forget(&peer)?, format!("no peer {peer}"))?;
+        let was_known = is_in_cluster && store.cluster().forget(&peer)?;
+        ensure(was_known, format!("no peer {peer}"))?;
     }
     Ok(())
 }
@@ -109,7 +119,7 @@ impl Nodes {
         }
 
         if !is_replaced {
-            let id = store.cluster().find_peer(text)?.to_string();
+            let id = find_peer(store, text)?.to_string();
             let peer = self.peers.iter().find(|peer| peer.id == id);
             selection
                 .replicas

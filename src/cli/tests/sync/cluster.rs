@@ -536,6 +536,30 @@ pub fn in_terminal(store: &Path, arguments: &str, answer: &str) -> Output {
 }
 
 #[test]
+fn a_membership_command_that_changes_nothing_does_not_start_a_cluster() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = &folder.path().join("store");
+    let peer = "12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA";
+    ok(store, &["cite", "rain", "ep-1"]);
+
+    let commands: [(i32, &[&str]); 6] = [
+        (0, &["admit"]),
+        (14, &["admit", "laptop"]),
+        (14, &["revoke", peer, "laptop"]),
+        (14, &["forget", "laptop"]),
+        (1, &["forget", peer]),
+        (0, &["forget", "--opinions", "--yes"]),
+    ];
+    for (code, args) in commands {
+        fails(store, code, args);
+        assert!(!store.join("network.key").exists(), "{args:?}");
+    }
+
+    ok(store, &["revoke", peer]);
+    assert!(ok(store, &["admit"]).contains("revoked"));
+}
+
+#[test]
 fn an_invite_for_one_space_is_refused_if_the_node_replicates_others() {
     let folder = tempfile::tempdir().unwrap();
     let store = store_with_spaces(folder.path(), "host");

@@ -122,7 +122,7 @@ const RULES: &[Rule] = &[
     Rule {
         commands: commands![Remove],
         options: &["yes"],
-        when: When::Without(&["name", "belief"]),
+        when: When::Without(&["name", "belief", "all", "forever"]),
         reason: "there is nothing to confirm",
     },
     Rule {

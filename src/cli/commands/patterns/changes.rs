@@ -167,8 +167,8 @@ pub struct Remove {
     #[command(flatten)]
     belief: WholeBelief,
     /// Keep engines from storing the same meaning again, whatever evidence they find, until
-    /// `removed --bring-back`. Keeps the embedding, but not the text. Also accepts patterns that
-    /// are already removed
+    /// `removed --bring-back`. Keeps the embedding, and bypasses the trash. Also accepts patterns
+    /// that are already removed
     #[arg(long, conflicts_with_all = ["all", "name"])]
     forever: bool,
     /// Remove all facts that are about this name or mention it. Lists them first and asks for
@@ -231,7 +231,7 @@ fn remove_in(store: &Store, options: &Remove, cli: &Cli) -> Result<()> {
     let loses_text = (*all || options.forever) && includes_stored_fact(&space, &ids);
     if loses_text {
         let option = if *all { "--all" } else { "--forever" };
-        say!("{option} bypasses the trash, so only a backup can restore the text of these facts");
+        say!("{option} bypasses the trash, so `removed` cannot restore the text of a fact");
     }
     if (is_wider || loses_text) && !options.yes {
         ask_in_terminal("Remove", ids.len())?;

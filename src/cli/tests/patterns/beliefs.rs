@@ -178,6 +178,7 @@ fn a_removal_that_bypasses_the_trash_warns_and_asks_before_a_fact_is_lost() {
         assert!(ok(&store, &["recall"]).contains("Likes tea"));
         let (code, screen) = in_terminal(&store, &format!("{command} --yes"), "");
         assert!(code == Some(0) && !screen.contains("[y/N]"), "{screen}");
+        assert!(!screen.contains("no effect"), "{screen}");
 
         // Scripts are only warned.
         let command = remember("Likes coffee");

@@ -219,7 +219,7 @@ fn is_memory_elsewhere(cli: &Cli, store: &Store) -> Result<bool> {
     Ok(cli.store()?.join(NODE_KEY_FILE).exists())
 }
 
-/// Whether the store has ever been connected, or synced through a remote or a folder.
+/// Whether the store has a key, which its first connection or sync creates.
 pub fn has_keys(store: &Store) -> bool {
     let Some(directory) = store.directory() else {
         return false;

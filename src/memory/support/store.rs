@@ -15,6 +15,8 @@ pub const CLUSTER_KEY_FILE: &str = "cluster.key";
 /// The file in a store's directory that holds the identity of its node. It exists once the store
 /// has been connected.
 pub const NODE_KEY_FILE: &str = "network.key";
+/// The file in a store's directory that lists the peers of its node.
+pub const PEERS_FILE: &str = "peers.json";
 
 /// A peer, as the node's state file lists it.
 #[derive(Deserialize)]
@@ -38,7 +40,7 @@ pub fn saved_peers(directory: &Path) -> Vec<SavedPeer> {
         peers: Vec<SavedPeer>,
     }
 
-    let bytes = fs::read(directory.join("peers.json")).unwrap_or_default();
+    let bytes = fs::read(directory.join(PEERS_FILE)).unwrap_or_default();
     serde_json::from_slice::<Saved>(&bytes)
         .unwrap_or_default()
         .peers

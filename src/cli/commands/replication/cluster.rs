@@ -6,7 +6,7 @@ use consilience::{Admission, Decision, ErrorKind, PeerId, PlacementState, Store}
 use consilience_memory::home::Home;
 use consilience_memory::remotes::Location;
 use consilience_memory::sharing::describe_spaces;
-use consilience_memory::support::store::CLUSTER_KEY_FILE;
+use consilience_memory::support::store::{CLUSTER_KEY_FILE, PEERS_FILE};
 use consilience_memory::support::time;
 use itertools::Itertools;
 use serde_json::json;
@@ -227,9 +227,17 @@ fn warn_about_unreachable_replicas(store: &Store) {
     }
 }
 
-/// Resolves a name or a partial id. The store must be connected, unless it has no keys.
+/// Whether the store has keys, or remembers peers from before it lost them.
+///
+/// Connecting any other store creates its keys, after which assistants and hosts open a port. A
+/// command that changes nothing must avoid that.
+pub fn is_in_cluster(store: &Store) -> bool {
+    has_keys(store) || matches!(store.directory(), Some(path) if path.join(PEERS_FILE).exists())
+}
+
+/// Resolves a name or a partial id. A store that is in a cluster must be connected.
 pub fn find_peer(store: &Store, text: &str) -> Result<PeerId> {
-    if has_keys(store) {
+    if is_in_cluster(store) {
         return Ok(store.cluster().find_peer(text)?);
     }
     let why = format!("this store is in no cluster, so it knows no peer \"{text}\"");
@@ -240,8 +248,7 @@ pub fn find_peer(store: &Store, text: &str) -> Result<PeerId> {
 /// command before it changes anything.
 fn connect_and_resolve(home: &Home, peers: Vec<String>) -> Result<Vec<PeerId>> {
     let store = home.store();
-    // The first connection creates the keys, after which assistants and hosts open a port.
-    if !has_keys(store) {
+    if !is_in_cluster(store) {
         for peer in &peers {
             find_peer(store, peer)?;
         }
@@ -256,7 +263,7 @@ fn connect_and_resolve(home: &Home, peers: Vec<String>) -> Result<Vec<PeerId>> {
 pub fn admit(peers: Vec<String>, admission: Option<String>, cli: &Cli) -> Result<()> {
     let home = home::open(cli)?;
     let store = home.store();
-    if peers.is_empty() && admission.is_none() && !has_keys(store) {
+    if peers.is_empty() && admission.is_none() && !is_in_cluster(store) {
         print_decisions(&[], cli)?;
         say!("this store is in no cluster");
         return Ok(());
@@ -289,8 +296,8 @@ pub fn revoke(peers: Vec<String>, cli: &Cli) -> Result<()> {
         say!("run `{serve}` now, so that the other nodes refuse them too");
     }
     let why = "anyone with the cluster key can rejoin under a new peer id";
-    let hint = "rotate the key with `consilience invite --rotate`";
-    say!("{why}: to lock a machine out, {hint}");
+    let rotate = cli.hint("invite --rotate");
+    say!("{why}: to lock a machine out, rotate the key with `{rotate}`");
     Ok(())
 }
 

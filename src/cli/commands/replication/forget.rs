@@ -7,11 +7,10 @@ use std::time::Duration;
 use consilience::{PeerId, PeerState, PeerStatus, ReplacedPeer, Store};
 use itertools::Itertools;
 
-use super::cluster::find_peer;
+use super::cluster::{find_peer, is_in_cluster};
 use crate::failure::{Code, Result, ensure, require};
 use crate::node::home;
 use crate::options::Cli;
-use crate::stores::source::has_keys;
 use crate::ui::terminal::{Streams, confirm, is_interactive, say};
 
 /// A dial to a machine that is switched off has failed after this many seconds.
@@ -49,9 +48,8 @@ struct Selection {
 pub fn forget(options: &Forget, cli: &Cli) -> Result<()> {
     let home = home::open(cli)?;
     let store = home.store();
-    // A store without keys has no peers, and must not become a cluster by being connected.
-    let is_in_cluster = has_keys(store);
-    let (peers, replaced) = if is_in_cluster {
+    let may_have_peers = is_in_cluster(store);
+    let (peers, replaced) = if may_have_peers {
         home.connect_for_membership()?;
         if options.opinions {
             wait_for_dials(store)?;
@@ -99,7 +97,7 @@ pub fn forget(options: &Forget, cli: &Cli) -> Result<()> {
 
     for peer in selection.peers {
         let peer: PeerId = peer.parse()?;
-        let was_known = is_in_cluster && store.cluster().forget(&peer)?;
+        let was_known = may_have_peers && store.cluster().forget(&peer)?;
         ensure(was_known, format!("no peer {peer}"))?;
     }
     Ok(())

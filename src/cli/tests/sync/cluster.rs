@@ -555,7 +555,14 @@ fn a_membership_command_that_changes_nothing_does_not_start_a_cluster() {
         assert!(!store.join("network.key").exists(), "{args:?}");
     }
 
-    ok(store, &["revoke", peer]);
+    let hint = messages(store, &["revoke", peer]);
+    let rotate = format!("--store {} invite --rotate", store.display());
+    assert!(hint.contains(&rotate), "{hint}");
+
+    // A backup may leave out the keys.
+    for key in ["network.key", "cluster.key"] {
+        fs::remove_file(store.join(key)).unwrap();
+    }
     assert!(ok(store, &["admit"]).contains("revoked"));
 }
 

@@ -64,7 +64,8 @@ impl Memory {
     }
 
     /// Selects what `words` should restore, without changing anything. `words` can be a pattern id,
-    /// an entity name, the text of a fact, or whole words from it.
+    /// an entity name, the text of a fact, or whole words from it. If nothing else matches, words
+    /// can be abbreviated, as long as they identify one fact.
     ///
     /// Fails if `words` is blank, or could be the name of several deleted entities.
     pub fn select_deleted(&self, words: &str) -> Result<Selection> {

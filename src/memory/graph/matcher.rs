@@ -4,7 +4,7 @@
 //! Anything that deletes, overwrites or restores uses [`Phrase`], [`Query`] or [`resolve`]. They
 //! compare whole words and ignore only letter case, Unicode normalization, spacing and a final full
 //! stop. Accents and all other punctuation are significant: `C`, `C++` and `C#` are three names,
-//! and so are `Ma`, `Má` and `Mà`.
+//! and so are `Ma`, `Má` and `Mà`. Only [`Query::matches_prefixes`] accepts abbreviations.
 //!
 //! [`search_key`], [`contains_fragments`] and [`resolve_leniently`] also ignore accents and most
 //! punctuation. They are for non-destructive lookups.

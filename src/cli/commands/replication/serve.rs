@@ -33,8 +33,8 @@ use crate::ui::terminal::{say, warn_about_options};
 
 #[derive(clap::Args)]
 pub struct Serve {
-    /// Listen on this address, for example /ip4/0.0.0.0/tcp/4747 [default: all interfaces, port
-    /// 4747 or the next free one]
+    /// Listen on this address, for example /ip4/0.0.0.0/tcp/4747 [default: all interfaces, on the
+    /// port of the previous run, or else 4747 or the next free one]
     #[arg(long, value_name = "ADDRESS")]
     listen: Vec<String>,
     /// Connect to this peer, for example node-1:4747, in addition to those that the store remembers

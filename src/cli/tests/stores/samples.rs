@@ -23,6 +23,7 @@ const SAMPLES: &[&str] = &[
     "v4/2de6791d",
     "v4/ed8b0d28",
     "v4/ceb84fb8",
+    "v4/8c3b829a",
 ];
 /// Part of the text of a pattern that each sample has erased.
 const ERASED_TEXT: &str = "zq7xw41";

@@ -344,9 +344,10 @@ pub enum Verb {
     /// memory. They join with `consilience join TICKET`. All machines of your personal cluster
     /// attach it by themselves.
     Share(team::share::Share),
-    /// Turn a copied store into an independent node
+    /// Turn a copied store into another node of the same cluster
     ///
-    /// Run this before the copy syncs with the original.
+    /// Run this before the copy syncs with the original. Its writes and erasures still reach all
+    /// nodes. To cut off a copy for testing, also run `leave`.
     Separate {
         /// When the copy was made. Later writes are attributed to this store, earlier ones to the
         /// original [default: the last time the store was opened on a different disk or after a

@@ -352,7 +352,12 @@ pub fn separate(since: Option<SystemTime>, starts: bool, cli: &Cli) -> Result<()
     let peer = peer.map(String::from).unwrap_or_default();
     cli.block("peer_id=new_peer_id", &json!({ "peer_id": peer }))?;
     if peer.is_empty() {
-        say!("this store is now an independent node. It gets a peer id when it first connects");
+        say!("this store is now a node of its own. It gets a peer id when it first connects");
+    }
+    say!("its writes and erasures still reach the cluster and the remotes of the original");
+    // Leaving a shared memory would detach it from the original too.
+    if cli.shared_memory().is_none() {
+        say!("to cut off a copy for testing, run `{}`", cli.hint("leave"));
     }
     Ok(())
 }

@@ -156,6 +156,14 @@ fn a_separated_clone_immediately_becomes_a_distinct_node() {
     assert_both_count(&stores);
 }
 
+#[test]
+fn separate_points_to_leave() {
+    let folder = tempfile::tempdir().unwrap();
+    let [_, copy] = clones(folder.path(), false);
+    let said = String::from_utf8(crate::run(&copy, &["separate"]).stderr).unwrap();
+    assert!(said.contains(" leave`"), "{said}");
+}
+
 /// The actors that a store tracks, read from the last line of its dump.
 fn actor_count(store: &Path) -> usize {
     let dump = ok(store, &["dump"]);

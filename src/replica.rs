@@ -59,9 +59,9 @@ pub use rules::without;
 pub use state::Random;
 pub use state::{AnyReplica, Replica};
 #[cfg(feature = "internals")]
-pub use storage::{CatchUp, Fetched, Lost};
+pub use storage::{CatchUp, Fetched};
 pub use storage::{
-    EventHashes, Excerpt, InPlace, IndexChange, Leaf, Loaded, Merge, Place, Places, Position,
+    EventHashes, Excerpt, InPlace, IndexChange, Leaf, Loaded, Lost, Merge, Place, Places, Position,
     Record, State, Storage, Stored, Theirs, check_content, pattern_size,
 };
 pub use write::restore::RestoreActors;

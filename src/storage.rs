@@ -6,12 +6,14 @@
 
 mod binding;
 mod blocks;
+mod continuity;
 mod deltas;
 mod disk;
 mod drops;
 mod format;
 mod index;
 mod log;
+mod lost;
 mod newest;
 mod panics;
 mod reader;
@@ -21,9 +23,11 @@ mod sharing;
 mod sim;
 mod space;
 mod starts;
+mod strays;
 mod unmarked;
 
 pub use blocks::Detail;
+pub use continuity::check_log_directory;
 pub use disk::Disk;
 pub use drops::DroppedSpace;
 pub use format::{FormatScan, has_write_before_format};

@@ -2,6 +2,7 @@
 //! and files that are stale, corrupt or taken from a clone.
 
 mod aborts;
+mod adopted_losses;
 mod blocks;
 #[cfg(target_os = "linux")]
 mod full_disk;
@@ -13,5 +14,7 @@ mod mixed_files;
 mod power;
 mod read_errors;
 mod repairs;
+#[cfg(unix)]
+mod restored_directories;
 mod short_lived;
 mod storage;

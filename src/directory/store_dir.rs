@@ -7,6 +7,7 @@
 //! FORMAT     format version, ids and a checksum; two copies, 4,096 bytes apart
 //! LOCK       locked while the store is open; has the PID, unless the process is short-lived
 //! log/       all records: see `storage/log.rs`
+//! log.stray/ files that a restore has left in `log/`: see `storage/strays.rs`
 //! index/     sled, the index checkpoint and caches; can be deleted while the store is closed
 //! ```
 //!
@@ -23,7 +24,9 @@ use serde::{Deserialize, Serialize};
 use crate::model::ReplicaId;
 use crate::model::codec::digest;
 use crate::platform::{self, FileInfo, Lock, LockFile, Visibility, boot_id, environment};
-use crate::storage::{DROPS_FORMAT, Files, FormatScan, LogDirectory, has_write_before_format};
+use crate::storage::{
+    DROPS_FORMAT, Files, FormatScan, LogDirectory, check_log_directory, has_write_before_format,
+};
 use crate::writer::{
     Error, ErrorKind, ErrorReason, Identity, Result, lock as lock_state, milliseconds, random,
 };
@@ -176,6 +179,10 @@ impl StoreDir {
             .as_ref()
             .is_some_and(|(old, _)| old.boot != boot_id() && !is_read_only);
 
+        if stored.is_some() && !is_in_place {
+            // Opening the log checks this too, but only after `FORMAT` and sled have been written.
+            check_log_directory(&directory.join("log")).map_err(context)?;
+        }
         if stored.is_some() && !is_in_place && directory.join("cluster.key").exists() {
             tracing::warn!(
                 "the store in {} was copied or restored: if its key has been replaced since, join \

@@ -144,6 +144,10 @@ impl SharedSpace<'_> {
         });
 
         let stats = exchange(&mut self, &mut files, erasures)?;
+        let has_losses = self.lost > 0 && {
+            let mut spaces = self.store.status_without_roots()?.spaces.into_iter();
+            spaces.any(|space| space.name == self.space.name && space.lost > 0)
+        };
 
         outcome.has_purged |= from_before_erasure.iter().any(|old| !files.contains(old));
         outcome.received += stats.received;
@@ -157,7 +161,7 @@ impl SharedSpace<'_> {
         if stats.failed > 0 {
             self.problems.push(CANNOT_APPLY.into());
         }
-        if self.lost > 0 && self.space.call(Call::end).is_err() {
+        if has_losses {
             self.problems.push(NOT_RESTORED.into());
         }
         if stats.waiting > 0 {

@@ -19,7 +19,7 @@ pub struct Planned {
 }
 
 impl Planned {
-    pub(super) fn removing(removes: BTreeMap<Dot, Parts>) -> Self {
+    pub(crate) fn removing(removes: BTreeMap<Dot, Parts>) -> Self {
         Self {
             removes,
             ..Self::default()

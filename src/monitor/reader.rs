@@ -127,8 +127,11 @@ impl Reader {
         if start >= self.recount_erasures_at {
             // The store logs an unreadable request, which must not hide the other metrics.
             let requests = self.store.call(&Call::erasure_progress()).ok();
-            self.unfinished_erasures =
-                requests.map(|all| all.iter().filter(|request| !request.is_complete).count());
+            let strays = self.store.maintenance().stray_files().ok();
+            self.unfinished_erasures = requests.zip(strays).map(|(mut requests, strays)| {
+                requests.retain(|request| !request.is_complete || !strays.is_empty());
+                requests.len()
+            });
             let pause = RECOUNT_PAUSE_MAX.min(RECOUNT_FACTOR * start.elapsed());
             self.recount_erasures_at = Instant::now() + pause;
         }

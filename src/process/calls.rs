@@ -364,6 +364,8 @@ calls! {
     set_texts = SetTexts(space: SpaceName, id: PatternId, texts: Vec<Text>)
         -> (), Write, LONG, encode, Nothing
         => writer.set_texts(space, id, texts)?;
+    stray_files = StrayFiles -> Vec<String>, Read, SHORT, encode, Nothing
+        => writer.stray_files();
 
     // Older forms of `SearchWhere` and `SimilarWhere`. Only `remote/older.rs` creates them.
     search = Search(space: SpaceName, words: String, count: usize)

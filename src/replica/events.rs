@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::Applied;
 use super::error::{Result, unless_damaged};
-use super::state::{DAMAGED_LOG, Replica, includes};
+use super::state::{DAMAGED_LOG, Replica};
 use super::storage::{Position, Storage};
 use crate::model::codec::{
     EVENT_VERSIONS, FRAME_MAX, Malformed, Sequence, check_event, content_digest, encode,
@@ -78,7 +78,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         if self
             .lost
             .get(&DAMAGED_LOG)
-            .is_some_and(|lost| !includes(versions, &lost.versions))
+            .is_some_and(|lost| !lost.is_covered_by(versions))
         {
             return false;
         }

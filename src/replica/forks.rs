@@ -18,6 +18,7 @@
 //! equal but the roots differ, the application has to exchange dumps.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use crdts::{CmRDT, CvRDT};
 
@@ -166,7 +167,13 @@ impl<S: Storage + ?Sized> Replica<S> {
                 // The digest covers the old dots.
                 let mut versions = (*lost.versions).clone();
                 events.rename_in(&mut versions);
-                lost = self.lost_with_random_digest(lost.pattern, versions);
+                if let Some(intact) = &mut lost.intact {
+                    events.rename_in(Arc::make_mut(intact));
+                }
+                lost = Lost {
+                    intact: lost.intact,
+                    ..self.lost_with_random_digest(lost.pattern, versions)
+                };
             }
             self.set_lost(key, Some(lost), &mut rows);
         }

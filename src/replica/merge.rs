@@ -301,10 +301,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
 
         // Lost entries were never removed here, so this replica must not claim to have seen them.
-        let was_lost = |dot: &Dot| {
-            let covers = |lost: &&Lost| lost.versions.get(&dot.actor) >= dot.counter;
-            Rule::Lost.holds() && lost.iter().any(covers)
-        };
+        let was_lost = |dot: &Dot| Rule::Lost.holds() && lost.iter().any(|lost| lost.may_lack(dot));
         entries.merge(
             theirs,
             |dot| self.has_applied(dot) && !was_lost(dot),
@@ -316,7 +313,11 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// that this replica is missing, the pattern becomes lost here too.
     fn merge_lost(&mut self, key: Key, catch_up: &CatchUp, rows: &mut Batch) -> Result<()> {
         let is_new = !includes(&self.versions, &catch_up.versions) && Rule::Report.holds();
-        if is_new || self.has_lost_entries(&key) {
+        if key == DAMAGED_LOG && !self.has_own_damage() {
+            if is_new {
+                self.adopt_marker(&catch_up.versions, rows);
+            }
+        } else if is_new || self.has_lost_entries(&key) {
             let versions = self.versions_after_merge(catch_up);
             let known = self.lost.get(&key).and_then(|lost| lost.pattern.clone());
             let stored = self.stored(&key)?.map(|stored| stored.pattern);

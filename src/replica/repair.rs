@@ -11,6 +11,8 @@
 //! Damage is detected when a record is read. While the index is intact, only a repair or a
 //! compaction marks patterns as lost, and a pull asks for a pattern only once it is marked.
 
+pub(super) mod adoption;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -18,7 +20,7 @@ use crdts::CvRDT;
 
 use super::error::{Result, unless_damaged};
 use super::rules::Rule;
-use super::state::{Batch, DAMAGED_LOG, Replica, includes};
+use super::state::{Batch, DAMAGED_LOG, Replica};
 use super::storage::{
     IndexChange, Lost, Places, Record, State, Storage, Stored, check_all_contents,
 };
@@ -43,6 +45,7 @@ impl<S: Storage + ?Sized> Replica<S> {
             pattern,
             versions: Arc::new(self.versions.clone()),
             digest,
+            intact: None,
         };
         let mut rows = vec![IndexChange::Pattern(key, None)];
         self.set_lost(key, Some(lost), &mut rows);
@@ -103,7 +106,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// loss. This is for a peer that cannot receive the newer events while the repair lasts.
     pub fn end_repair(&mut self, merged: &Versions) -> Result<()> {
         self.merge_all()?;
-        if matches!(self.lost.get(&DAMAGED_LOG), Some(lost) if includes(merged, &lost.versions)) {
+        if matches!(self.lost.get(&DAMAGED_LOG), Some(lost) if lost.is_covered_by(merged)) {
             self.record(Record::Snapshot {
                 key: DAMAGED_LOG,
                 state: None,
@@ -150,6 +153,7 @@ impl<S: Storage + ?Sized> Replica<S> {
             pattern: id,
             versions: Arc::new(versions),
             digest,
+            intact: None,
         }
     }
 
@@ -250,6 +254,7 @@ impl Stored {
             pattern: Some(self.pattern.clone()),
             versions: Arc::default(),
             digest: self.digest,
+            intact: None,
         })
     }
 }

@@ -244,6 +244,10 @@ pub struct Lost {
     /// Its digest in the tree. Any state with this digest restores it. If the pattern has changed
     /// since it was lost, this is a random value, which no state has.
     pub digest: Digest,
+    /// The events that are not in doubt, if the marker was adopted from a peer: see
+    /// `repair/adoption.rs`. Stored after the row or record, where earlier versions ignore it.
+    #[serde(skip)]
+    pub intact: Option<Arc<Versions>>,
 }
 
 /// The location of an embedding or text in the log.
@@ -550,6 +554,11 @@ pub trait Storage {
             io::ErrorKind::InvalidData,
             format!("log record {at} is damaged"),
         ))
+    }
+    /// Whether the damage at `at` has only cut off writes that nothing else depends on. A replay
+    /// that skips it gives an earlier state, in which no pattern is incomplete.
+    fn is_missing_tail(&self, _at: Position) -> bool {
+        false
     }
     /// A version vector that covers all events up to the damaged record at `at`, if the log has
     /// recorded one after it.

@@ -106,6 +106,21 @@ pub fn overlooks_missing_start(index: &dyn Index, log: &Log) -> io::Result<bool>
     })
 }
 
+/// Whether the index may have been built from the file that begins at `start`.
+pub fn has_used_file(index: &dyn Index, files: &dyn Files, start: Position) -> io::Result<bool> {
+    let Some(Fingerprint { sealed, active }) = stored_fingerprint(index) else {
+        return Ok(true);
+    };
+    let end = start + files.list()?.get(&start).unwrap_or(&0);
+    for range in sealed.iter().chain([&active]) {
+        let is_in_file = start <= range.start && range.start < range.end && range.end <= end;
+        if is_in_file && range.matches(files)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Whether the index has seen every readable event that the log has before `position`.
 pub fn has_all_events(index: &dyn Index, position: Position, log: &Log) -> io::Result<bool> {
     let drops = Drops::from_index(index)?;

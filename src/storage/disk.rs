@@ -13,6 +13,7 @@ mod rotation;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -20,6 +21,7 @@ use crdts::CmRDT;
 
 use super::binding::{Binder, Binding, has_all_events, overlooks_missing_start};
 use super::blocks::{PatternRows, repair_torn_patterns};
+use super::continuity::check_continuity;
 use super::deltas;
 use super::drops::{self, DroppedSpace, Drops};
 use super::index::checkpoint::Checkpoint;
@@ -28,12 +30,14 @@ use super::index::rows::{
 };
 use super::index::{Batch, Index, Update, Visit, scan_kind, split_off_restorations};
 use super::log::files::Files;
+use super::log::overlap::mixed_files;
 use super::log::{END, Log};
 use super::newest::NewestHashes;
 use super::reader::Reader;
 use super::rebuild::Rebuild;
 use super::sharing::copy_error;
 use super::starts::{StartRecord, StartRecords};
+use super::strays::remove_earlier_files;
 use super::unmarked::lacks_first_file;
 use crate::model::codec::{encode, read};
 use crate::model::{Dot, Key, SpaceName, Versions};
@@ -59,6 +63,8 @@ pub struct Disk {
     last_damage: Option<Position>,
     /// The start records of the files that follow damage, which each space needs during a replay.
     starts_after_damage: BTreeMap<Position, StartRecords>,
+    /// The gaps that a replay can skip: see `continuity.rs`.
+    missing_tails: Vec<Range<Position>>,
     /// The replay cost of the records that were missing from the index on open: see
     /// [`replay_cost`].
     pub unindexed: usize,
@@ -146,30 +152,46 @@ fn position(index: &dyn Index) -> io::Result<Option<Position>> {
 
 impl Disk {
     /// Opens the log in `files`. An index that does not match the log is cleared, and the replicas
-    /// rebuild it.
+    /// rebuild it. Fails without changing either if the files do not belong to one log.
     pub fn open(files: Arc<dyn Files>, index: Arc<dyn Index>) -> io::Result<Self> {
+        let log = Log::inspect(files.clone())?;
+        log.check_no_overlap()?;
+        if !log.earlier_files()?.is_empty() {
+            check_continuity(&log, log.start())?;
+            remove_earlier_files(&log, &*index)?;
+        }
+
         let binding = Binding::check(&*index, &*files)?;
-        Self::open_checked(files, index, &binding)
+        let unverified = match &binding {
+            Binding::Matches(active) => active.start,
+            Binding::Differs(_) | Binding::Unknown => log.start(),
+        };
+        check_continuity(&log, unverified)?;
+        Self::open_checked(log, files, index, &binding)
     }
 
     /// Like [`Disk::open`], but fails instead of clearing an index that was not built from this
     /// log.
     pub fn open_matching(files: Arc<dyn Files>, index: Arc<dyn Index>) -> io::Result<Self> {
+        let log = Log::inspect(files.clone())?;
+        log.check_no_overlap()?;
         let binding = Binding::check(&*index, &*files)?;
-        if !binding.matches() {
+        if !binding.matches() || !log.earlier_files()?.is_empty() {
             return Err(damaged("built from a different log"));
         }
 
-        Self::open_checked(files, index, &binding)
+        Self::open_checked(log, files, index, &binding)
     }
 
     fn open_checked(
+        mut log: Log,
         files: Arc<dyn Files>,
         index: Arc<dyn Index>,
         binding: &Binding,
     ) -> io::Result<Self> {
+        log.restore_end()?;
         let mut disk = Self {
-            log: Log::open(files.clone())?,
+            log,
             reader: Reader {
                 index,
                 applying: Arc::default(),
@@ -183,6 +205,7 @@ impl Disk {
             free_numbers: BTreeSet::new(),
             last_damage: None,
             starts_after_damage: BTreeMap::new(),
+            missing_tails: Vec::new(),
             unindexed: 0,
             rebuild: None,
             checkpoint: None,
@@ -340,7 +363,9 @@ impl Disk {
         self.visit(Kind::Lost, |_, _, _| Ok(()))?;
         let indexed_drops = Drops::from_index(&*self.reader.index)?;
         self.drops = indexed_drops.clone();
-        self.scan_unindexed(position.unwrap_or(self.log.start()))?;
+        let from = position.unwrap_or(self.log.start());
+        self.find_missing_tails(from)?;
+        self.scan_unindexed(from)?;
         self.apply_drops(&indexed_drops)?;
         self.update_complete_from()
     }
@@ -421,8 +446,22 @@ impl Disk {
 
             self.highest_space = self.highest_space.max(Some(raw.space));
             let is_retired = self.drops.is_retired(raw.space, self.log.start());
-            if raw.is_start && !is_retired && !self.spaces.contains_key(&raw.space) {
-                let (name, versions): StartRecord = read(raw.body()).map_err(damaged)?;
+            if !raw.is_start || is_retired {
+                continue;
+            }
+
+            let (name, versions): StartRecord = read(raw.body()).map_err(damaged)?;
+            if let Some(space) = self.spaces.get(&raw.space) {
+                // Damage earlier in a file hides this from `check_continuity`.
+                if space.name != name {
+                    let problem = format!("disagree about the space \"{name}\"");
+                    return Err(mixed_files(
+                        self.log.start(),
+                        self.log.file_start(at),
+                        &problem,
+                    ));
+                }
+            } else {
                 if let Some(old) = numbers.insert(name.clone(), raw.space)
                     && !self.drops.is_retired(old, self.log.start())
                 {

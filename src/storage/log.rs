@@ -21,9 +21,11 @@
 mod extent;
 pub(super) mod files;
 pub(super) mod fingerprint;
+pub(super) mod overlap;
 pub(super) mod read_only;
 pub(super) mod runs;
 mod segments;
+mod set_aside;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -128,6 +130,14 @@ impl Log {
     /// Opens the log in `files`, creating the first file if there is none. The tail may be torn, so
     /// call [`Log::truncate_torn_tail`] before anything else.
     pub fn open(files: Arc<dyn Files>) -> io::Result<Self> {
+        let mut log = Self::inspect(files)?;
+        log.restore_end()?;
+        Ok(log)
+    }
+
+    /// The part of [`Log::open`] that leaves existing files as they are. [`Log::restore_end`] does
+    /// the rest.
+    pub(super) fn inspect(files: Arc<dyn Files>) -> io::Result<Self> {
         let lengths = files.list()?;
         let last_known = files.last_known_file();
         let end = lengths
@@ -153,7 +163,7 @@ impl Log {
             log.start_file()?;
         }
 
-        log.restore_extent()?;
+        log.restore_start()?;
         Ok(log)
     }
 
@@ -191,7 +201,7 @@ impl Log {
         if complete_end < self.synced && !has_bad_sector {
             self.cut(complete_end)?;
         }
-        self.skip_to(self.known_end)
+        self.restore_end()
     }
 
     pub(super) fn files(&self) -> &dyn Files {
@@ -436,7 +446,9 @@ impl Log {
             if let Err(error) = self.files.delete(start) {
                 // Keep the file in the list if it still exists. Deleting the next one would leave a
                 // gap.
-                self.starts.extend(self.files.list()?.into_keys());
+                if self.files.list()?.contains_key(&start) {
+                    self.starts.insert(start);
+                }
                 return Err(error);
             }
         }
@@ -463,6 +475,10 @@ impl Log {
             "a file is durable before the next begins"
         );
         if !self.starts.contains(&self.synced) {
+            // The records of a failed write would overlap the new file.
+            if self.must_truncate_tail {
+                self.cut(self.synced)?;
+            }
             self.files.create(self.synced)?;
             self.starts.insert(self.synced);
         }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use serde::Deserialize;
@@ -18,6 +19,7 @@ use super::log::files::Files;
 use super::log::fingerprint::Fingerprint;
 use super::log::runs::Runs;
 use super::log::{self, RawRecord};
+use super::lost::read_bound;
 use super::sharing::lock;
 use crate::model::codec::{read, split_value};
 use crate::model::{Content, Digest, Dot, EpisodeId, Key, PatternId, large_episodes};
@@ -62,6 +64,11 @@ impl Reader {
     /// The format version of the store's patterns. No stored pattern needs a newer one.
     pub fn format(&self) -> u32 {
         self.files.format()
+    }
+
+    /// See [`Files::stray_files`].
+    pub fn stray_files(&self) -> Vec<PathBuf> {
+        self.files.stray_files()
     }
 
     /// The fingerprint of the log up to `end`, to store in a derived file such as a search index.
@@ -285,7 +292,14 @@ impl RawRecord {
     }
 
     pub fn decode(&self) -> io::Result<Record> {
-        read(self.body()).map_err(damaged)
+        let mut record = read(self.body()).map_err(damaged)?;
+        if let Record::Snapshot {
+            lost: Some(lost), ..
+        } = &mut record
+        {
+            read_bound(self.body(), lost)?;
+        }
+        Ok(record)
     }
 
     /// Decodes only the first fields of a [`Record::Event`]. Returns `None` for other records.

@@ -15,6 +15,7 @@ use super::blocks::{PatternRows, Row};
 use super::disk::{Disk, Space, replay_cost};
 use super::index::rows::{self, Kind, actor_of, damaged, digest_of, events_key};
 use super::log::ReadAhead;
+use super::lost::{encode_with_bound, read_bound};
 use super::reader::{content, record};
 use super::sharing::lock;
 use crate::model::codec::{encode, read, with_encoding};
@@ -153,7 +154,8 @@ impl SpaceStorage {
             }
             IndexChange::Versions(versions) => self.add_versions(disk, versions)?,
             IndexChange::Lost(key, lost) => {
-                stage(disk, Kind::Lost, &key.0, lost.as_ref().map(encode));
+                let row = lost.map(|lost| encode_with_bound(&lost, &lost));
+                stage(disk, Kind::Lost, &key.0, row);
             }
             IndexChange::Merge(merge) => {
                 self.space(disk, |space| space.is_merging = merge.is_some());
@@ -215,6 +217,12 @@ impl Storage for SpaceStorage {
     fn append(&mut self, record: &Arc<Record>) -> io::Result<Position> {
         let mut disk = lock(&self.disk);
         disk.require_format(record.format())?;
+        if let Record::Snapshot {
+            lost: Some(lost), ..
+        } = &**record
+        {
+            return disk.append(self.number, &encode_with_bound(record, lost));
+        }
         with_encoding(&**record, |bytes| disk.append(self.number, bytes))
     }
 
@@ -284,6 +292,10 @@ impl Storage for SpaceStorage {
         self.space(disk, |space| space.is_damaged = true);
         disk.note_damage(at);
         disk.log.after_damage(at)
+    }
+
+    fn is_missing_tail(&self, at: Position) -> bool {
+        lock(&self.disk).is_missing_tail(at)
     }
 
     fn versions_after(&self, at: Position) -> io::Result<Option<Versions>> {
@@ -362,6 +374,14 @@ impl Storage for SpaceStorage {
             })?;
         }
 
+        let mut lost = BTreeMap::new();
+        disk.scan(&self.key(Kind::Lost, &[]), &mut |key, row| {
+            let mut marker = read(row).map_err(damaged)?;
+            read_bound(row, &mut marker)?;
+            lost.insert(digest_of(key)?, marker);
+            Ok(true)
+        })?;
+
         let versions = disk
             .spaces
             .get(&self.number)
@@ -370,7 +390,7 @@ impl Storage for SpaceStorage {
             versions: versions.unwrap_or_default(),
             digests,
             is_fast_path: disk.is_fast_path(),
-            lost: self.rows(disk, Kind::Lost, digest_of)?,
+            lost,
             merge: self.rows(disk, Kind::Merge, |_| Ok(()))?.remove(&()),
             fetched: self.rows(disk, Kind::Fetched, digest_of)?,
             forks: self

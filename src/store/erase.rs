@@ -239,8 +239,17 @@ impl Space {
             );
             return Err(Error::new(ErrorKind::Damaged, message));
         }
+        let strays = self.store.maintenance().stray_files()?;
+        if let Some(first) = strays.first() {
+            tracing::warn!(
+                "the erasure is unfinished until the stray log files are deleted, such as {first}"
+            );
+        }
         if requests.is_empty() {
-            return Ok(vec![ErasedNode::only()]);
+            return Ok(vec![ErasedNode {
+                is_done: strays.is_empty(),
+                ..ErasedNode::only()
+            }]);
         }
 
         let start = Instant::now();
@@ -253,7 +262,9 @@ impl Space {
                     _ => error,
                 })?;
             let is_away = |node: &ErasedNode| !node.is_connected && start.elapsed() >= DIAL_TIME;
-            let is_complete = nodes.iter().all(|node| node.is_done || is_away(node));
+            // This node is the first. With stray files, waiting for it would not help.
+            let mut awaited = nodes.iter().skip(usize::from(!strays.is_empty()));
+            let is_complete = awaited.all(|node| node.is_done || is_away(node));
             let timed_out = deadline.is_some_and(|deadline| Instant::now() >= deadline);
             if is_complete || timed_out || has_reappeared()? {
                 return Ok(nodes);

@@ -54,6 +54,13 @@ impl Maintenance<'_> {
         self.store.call(&Call::known_damage())
     }
 
+    /// Returns the paths of the log files that a restore has left behind, and that the store does
+    /// not use. They may hold erased data, so no erasure is finished until they are deleted.
+    #[doc(hidden)]
+    pub fn stray_files(&self) -> Result<Vec<String>> {
+        self.store.call(&Call::stray_files())
+    }
+
     /// Rewrites the store without its damaged records, and reports the data that remains lost until
     /// a peer restores it. Blocks writes while it compares the index with the log.
     pub fn repair(&self) -> Result<Damage> {
@@ -187,7 +194,8 @@ impl Maintenance<'_> {
     /// new node, and earlier ones to the original. Returns the new peer id, or `None` if the store
     /// has never been connected.
     ///
-    /// Clones that connect to each other separate automatically.
+    /// Clones that connect to each other separate automatically. The node stays in its cluster, so
+    /// its writes and erasures reach the original until it [leaves](crate::Cluster::leave).
     pub fn separate(&self) -> Result<Option<PeerId>> {
         self.separate_from(None)
     }

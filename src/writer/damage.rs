@@ -67,6 +67,15 @@ impl Writer {
         Ok(found)
     }
 
+    /// The paths of the log files that do not belong to the log: see `storage/strays.rs`.
+    pub fn stray_files(&self) -> Vec<String> {
+        let paths = self.reader().stray_files();
+        paths
+            .iter()
+            .map(|path| path.display().to_string())
+            .collect()
+    }
+
     /// The spaces that have lost patterns, including internal ones.
     pub fn spaces_with_losses(&self) -> Vec<SpaceName> {
         let views = lock(&self.shared.spaces);

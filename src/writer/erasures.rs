@@ -47,6 +47,10 @@ impl ErasureIo for &Writer {
         self.shared.confirmed_time.load(Ordering::Relaxed) / 1000
     }
 
+    fn has_stray_files(&self) -> bool {
+        !self.stray_files().is_empty()
+    }
+
     fn spaces(&self) -> Vec<SpaceName> {
         Writer::spaces(self)
     }

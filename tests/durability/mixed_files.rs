@@ -162,7 +162,10 @@ fn assert_reads_match_log(store: &Path, context: &str) {
 }
 
 fn assert_no_foreign_text(store: &Path, context: &str) {
-    let space = open(store);
+    let space = match Store::open(store) {
+        Err(error) if error.to_string().contains("different stores or copies") => return,
+        store => store.unwrap().space("default").unwrap(),
+    };
     for number in 0..650 {
         let id = format!("p{number:03}");
         if let Ok(Some(pattern)) = space.get(&id) {

@@ -211,6 +211,8 @@ fn cut_power_at(events: &[Event], cuts: &[usize], random: &mut Random, check: im
         let (store, space) = open(image.path());
         let damage = store.maintenance().verify().unwrap();
         assert!(damage.is_empty(), "event {cut}, {keep:?}: {damage:?}");
+        let strays = store.maintenance().stray_files().unwrap();
+        assert!(strays.is_empty(), "event {cut}, {keep:?}: {strays:?}");
         check(&store);
         let recovered = count(&space);
         // Two unacknowledged writes may be durable: the one in flight, and the last one of a killed

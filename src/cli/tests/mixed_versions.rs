@@ -595,6 +595,67 @@ fn files_that_the_other_version_has_compacted_away_are_not_missing() {
 
 #[test]
 #[ignore = "needs an earlier version"]
+fn files_that_both_versions_write_and_compact_belong_to_one_log() {
+    in_both_orders(|first, second| {
+        let versions = [first, &second.on_store_of(first)];
+        for turn in 0..6 {
+            let writer = versions[turn % 2];
+            writer.ok(&format!("cite kept ep-{turn}"));
+            writer.ok(&format!("--space tenant-{turn} cite tea ep-1"));
+            writer.load_long_texts(150);
+            writer.ok(&format!("placement drop tenant-{turn} --force --yes"));
+            let ids = (0..150).map(|number| format!("long-{number}"));
+            writer.ok(&format!("remove {}", ids.format(" ")));
+            if turn % 3 == 2 {
+                writer.ok("compact");
+            }
+
+            // Without an index, opening compares all files.
+            let reader = versions[1 - turn % 2];
+            fs::remove_dir_all(reader.store.join("index")).unwrap();
+            reader.ok("verify");
+            let kept = json(&reader.ok("--json get kept"));
+            assert_eq!(kept["episodes"].as_array().unwrap().len(), turn + 1);
+            assert!(!reader.store.join("log.stray").exists());
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs an earlier version"]
+fn an_earlier_version_reads_a_loss_that_this_one_has_adopted() {
+    let folder = tempfile::tempdir().unwrap();
+    let [damaged, _] = both_versions(&folder.path().join("damaged"));
+    let [current, earlier] = both_versions(&folder.path().join("adopter"));
+    current.ok("cite kept ep-1");
+    for id in ["unlucky", "later"] {
+        damaged.ok(&format!("cite {id} ep-1"));
+    }
+    let file = &damaged.log_files()[0];
+    let mut bytes = fs::read(file).unwrap();
+    let at = bytes.windows(7).position(|word| word == b"unlucky");
+    bytes[at.unwrap()] ^= 1;
+    fs::write(file, bytes).unwrap();
+    fs::remove_dir_all(damaged.store.join("index")).unwrap();
+
+    let served = [damaged.serve(), current.serve()];
+    let ticket = damaged.ok(&format!("invite --address {}", served[0].address()));
+    current.run(&format!("join {} --yes", ticket.trim()));
+    until("the loss is adopted", || current.has("later"));
+    drop(served);
+    current.run("repair");
+
+    for _ in ["from the index", "from the log"] {
+        let verdict = json(&String::from_utf8(earlier.run("--json verify").stdout).unwrap());
+        assert_eq!(verdict["damaged_records"], 0);
+        assert_eq!(verdict["lost"].as_array().unwrap().len(), 1);
+        assert!(earlier.has("kept") && earlier.has("later"));
+        fs::remove_dir_all(earlier.store.join("index")).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "needs an earlier version"]
 fn a_log_file_that_was_lost_before_or_after_an_upgrade_is_reported() {
     for is_lost_before in [true, false] {
         let folder = tempfile::tempdir().unwrap();

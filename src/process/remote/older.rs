@@ -91,6 +91,7 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
         }
         // Such a lock holder reports damage only when it is asked to verify the store.
         Call::KnownDamage => Reply::KnownDamage(Vec::new()),
+        Call::StrayFiles => Reply::StrayFiles(Vec::new()),
         Call::HasDamagedLog(_) => Reply::HasDamagedLog(false),
         // Such a lock holder ends a repair with any merge that covers the loss.
         Call::EndRepair(..) => Reply::EndRepair(()),

@@ -72,6 +72,12 @@ pub fn share<I: ErasureIo>(io: &mut I, name: &SpaceName, node: &str) -> Result<(
         held = read_held(io)?;
     }
 
+    if io.has_stray_files() {
+        // Without its marks, a request does not count as completed.
+        for request in held.values_mut() {
+            request.marks.clear();
+        }
+    }
     let changes = list.plan(&held, node, now, I::NOTICES_MAX)?;
     stored::write(io, name, changes)
 }

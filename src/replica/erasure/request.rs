@@ -169,6 +169,10 @@ pub trait ErasureIo {
     fn confirmed_time(&self) -> u64 {
         self.now()
     }
+    /// Whether the store keeps files that it cannot clean up. It then acknowledges no request.
+    fn has_stray_files(&self) -> bool {
+        false
+    }
     fn spaces(&self) -> Vec<SpaceName>;
     /// Reads the replica of a space. Returns `None` if the store does not have the space.
     fn read<T: Send + 'static>(

@@ -8,7 +8,7 @@ use super::request::ALL_PATTERNS;
 use crate::model::codec::content_digest;
 use crate::model::{Content, Digest, Dot, Entries, Entry, Key, PatternId};
 use crate::replica::error::Result;
-use crate::replica::state::Replica;
+use crate::replica::state::{DAMAGED_LOG, Replica};
 use crate::replica::storage::{Position, Record, State, Storage};
 
 /// A scan returns once it has read this many bytes of the log, so that writes can run in between.
@@ -19,15 +19,16 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// so its result is the same.
     pub(in crate::replica) fn without_removed(&self, mut state: State) -> Result<State> {
         let key = self.key(&state.pattern);
-        if self.may_have_lost(&key) {
+        if self.has_lost_entries(&key) || self.has_own_damage() {
             return Ok(state);
         }
 
         let own = self.entries_at(&key)?;
         let before = state.entries.contents();
-        state
-            .entries
-            .drop_removed(&own, |dot| self.has_applied(dot));
+        let adopted = self.lost.get(&DAMAGED_LOG);
+        state.entries.drop_removed(&own, |dot| {
+            self.has_applied(dot) && !adopted.is_some_and(|lost| lost.may_lack(dot))
+        });
 
         if state.entries.contents() != before {
             state.drop_unreferenced_contents();

@@ -29,6 +29,7 @@ use crate::model::codec::{FRAME_MAX, content_digest};
 use crate::model::merkle::{Prefix, Tree};
 use crate::model::{Actor, Content, Digest, Dot, Event, Key, PatternId, Versions};
 use crate::replica::error::{Error, Result};
+use crate::replica::repair::adoption::MissedRemovals;
 use crate::replica::rules::Rule;
 use crate::replica::state::{AnyReplica, DAMAGED_LOG, includes};
 use crate::replica::storage::{CatchUp, EventHashes, Position, Record, State, Theirs};
@@ -80,6 +81,8 @@ pub(super) struct CatchUpClient {
     logged_removals: BTreeMap<Key, Vec<Event>>,
     /// Whether the peer has sent entries that this replica has removed.
     has_sent_removed: bool,
+    /// Those entries, if this replica has the marker of a damaged log.
+    missed_removals: MissedRemovals,
     /// Actors whose history differs at the peer.
     forks: Vec<Actor>,
     result: CatchUp,
@@ -448,13 +451,22 @@ impl CatchUpClient {
                 .any(|(dot, _)| replica.has_applied(dot));
             let sent = is_known.then(|| state.entries.clone());
             state = replica.without_removed(state)?;
-            self.has_sent_removed |= matches!(sent, Some(sent) if sent != state.entries);
+            self.has_sent_removed |= matches!(&sent, Some(sent) if *sent != state.entries);
             let key = replica.key(&pattern);
             if let Some(events) = self.logged_removals.get(&key) {
                 for event in events {
                     state.entries.apply_removals(event);
                 }
                 state.drop_unreferenced_contents();
+            }
+            if let Some(sent) = sent.filter(|_| replica.has_damaged_log()) {
+                let dots = sent.iter().map(|(dot, _)| dot.clone());
+                let removed: Vec<_> = dots
+                    .filter(|dot| state.entries.get(dot).is_none())
+                    .collect();
+                if !removed.is_empty() {
+                    self.missed_removals.insert(pattern.clone(), removed);
+                }
             }
             if state.entries.is_empty() {
                 self.result.patterns.insert(key, Theirs::Nothing);
@@ -569,16 +581,22 @@ impl CatchUpClient {
             return self.next_request(replica, peer);
         }
 
+        let peer_has_all = includes(&self.result.versions, &replica.versions);
         match self.result.patterns.get(&DAMAGED_LOG) {
-            // With the peer's marker, this replica could no longer tell its removals from losses.
-            // The peer has to pull them first.
-            Some(Theirs::Lost) if self.has_sent_removed => return Ok(Next::Done(Outcome::Busy)),
+            // Once this replica has the marker, the peer takes its removals for losses. The peer
+            // has to pull them first.
+            Some(Theirs::Lost) if self.has_sent_removed && !replica.has_damaged_log() => {
+                return Ok(Next::Done(Outcome::Busy));
+            }
             // A peer that is behind may restore what has been removed since. The marker stays, so
             // that this does not spread, and so that a peer with all events corrects it.
-            Some(Theirs::Nothing) if !includes(&self.result.versions, &replica.versions) => {
+            Some(Theirs::Nothing) if !peer_has_all => {
                 self.result.patterns.remove(&DAMAGED_LOG);
             }
             _ => {}
+        }
+        if peer_has_all {
+            replica.repeat_removals(std::mem::take(&mut self.missed_removals))?;
         }
 
         let keeps_both = self.result.versions == replica.versions && !self.result.has_lost_records;
@@ -646,6 +664,9 @@ impl CatchUpClient {
     /// Whether `Finish` must be repeated because, while it was in flight, this replica applied an
     /// event that the peer already had. A pattern that compared equal before may differ now.
     fn must_repeat(&self, replica: &AnyReplica) -> Result<bool> {
+        // A marked peer has judged by the earlier vector that its loss does not concern this one.
+        let relies_on_vector = !self.result.has_lost_records
+            && self.result.patterns.get(&DAMAGED_LOG) == Some(&Theirs::Lost);
         for record in replica.records(self.requested_at, replica.storage.log_end()) {
             let is_missed = match record?.as_deref() {
                 Some(Record::Event {
@@ -653,7 +674,8 @@ impl CatchUpClient {
                     ..
                 }) => {
                     self.result.versions.get(&dot.actor) >= dot.counter
-                        && !self.result.patterns.contains_key(&replica.key(pattern))
+                        && (relies_on_vector
+                            || !self.result.patterns.contains_key(&replica.key(pattern)))
                 }
                 Some(Record::CatchUp(_)) | None => true,
                 _ => false,

@@ -349,7 +349,7 @@ impl Server {
         // The damaged-log marker is irrelevant to a client that has every event that may be lost
         // here.
         let lost = replica.lost.get(&DAMAGED_LOG);
-        let client_covers_loss = lost.is_some_and(|lost| includes(&self.client, &lost.versions));
+        let client_covers_loss = lost.is_some_and(|lost| lost.is_covered_by(&self.client));
 
         let mut unmatched = Vec::new();
         let mut index = 0;
@@ -446,7 +446,8 @@ impl Server {
             }
         }
 
-        let has_lost_records = replica.lost.contains_key(&DAMAGED_LOG);
+        let marker = replica.lost.get(&DAMAGED_LOG);
+        let has_lost_records = matches!(marker, Some(lost) if lost.concerns(&self.client));
         Ok(Response::Finished { has_lost_records })
     }
 

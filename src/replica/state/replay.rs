@@ -51,7 +51,7 @@ impl<S: Storage + ?Sized> Replica<S> {
                     affected = Affected::Any;
                 }
                 self.apply_record(&record, position..next)?;
-            } else {
+            } else if !self.storage.is_missing_tail(position) {
                 affected = match self.storage.versions_after(position)? {
                     Some(versions) => Affected::UpTo(versions),
                     None => Affected::Any,

@@ -6,6 +6,7 @@ use std::io;
 use super::Disk;
 use crate::model::Versions;
 use crate::replica::Position;
+use crate::storage::continuity::missing_tails;
 use crate::storage::starts::read_start_records;
 
 impl Disk {
@@ -54,6 +55,23 @@ impl Disk {
         }
         let record = self.last_damage.filter(|_| self.has_known_damage());
         Ok(record.map(|at| format!("the log record at position {at} is damaged")))
+    }
+
+    /// Finds the gaps that a replay from `position` can skip. The spaces must be those of the index.
+    pub(super) fn find_missing_tails(&mut self, position: Position) -> io::Result<()> {
+        self.missing_tails.clear();
+        if self.log.known_gaps()?.iter().any(|gap| gap.end > position) {
+            let spaces = self.spaces.iter();
+            let indexed = spaces
+                .map(|(number, space)| (*number, (space.name.clone(), space.versions.clone())));
+            self.missing_tails = missing_tails(&self.log, &indexed.collect(), position)?;
+        }
+        Ok(())
+    }
+
+    /// See [`Storage::is_missing_tail`](crate::replica::Storage::is_missing_tail).
+    pub(in crate::storage) fn is_missing_tail(&self, at: Position) -> bool {
+        self.missing_tails.iter().any(|tail| tail.contains(&at))
     }
 
     /// See [`Storage::versions_after`](crate::replica::Storage::versions_after).

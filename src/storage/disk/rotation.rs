@@ -79,18 +79,22 @@ impl Disk {
     #[cfg(feature = "internals")]
     pub fn truncate(&mut self, until: Position) -> io::Result<()> {
         self.prepare_truncation(until)?;
-        self.reader.index.sync()?;
         while self.delete_oldest_file(until)? {}
         Ok(())
     }
 
-    /// Commits, and records that no space needs the files that end at or before `until`. Sync the
-    /// index before deleting them.
+    /// Commits, syncs the index, and records that no space needs the files that end at or before
+    /// `until`.
     pub fn prepare_truncation(&mut self, until: Position) -> io::Result<()> {
         // The remaining files must describe all spaces, and contain the position of the index.
         self.append_start_records()?;
         self.stage_position(self.log.end());
         self.commit()?;
+
+        // After a crash, the released files are not replayed. The sync fails if the files of the
+        // index have been deleted.
+        let synced = self.check_index().and_then(|()| self.reader.index.sync());
+        synced.inspect_err(|_| self.invalidate_index())?;
 
         // Append an end marker, so that damage in the last write is never mistaken for a torn
         // write. Once the old files are deleted, that write holds the only copy of the re-appended

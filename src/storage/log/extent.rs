@@ -8,9 +8,11 @@
 //! The end cannot be recorded in the log itself: see [`Files::last_known_file`].
 //!
 //! Missing bytes at either end stay part of the log, as a **gap** that reads like a damaged record.
+//! Files before the recorded start are not part of the log: see `storage/strays.rs`.
 //!
 //! [`Files::last_known_file`]: super::files::Files::last_known_file
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
@@ -24,22 +26,67 @@ impl RawRecord {
     pub(in crate::storage) fn is_marker(&self) -> bool {
         self.space == END && self.is_start
     }
+
+    /// The start of the log, if this is a marker that records it.
+    pub(in crate::storage) fn log_start(&self) -> Option<Position> {
+        let bytes = self.body().first_chunk().filter(|_| self.is_marker())?;
+        Some(Position::from_le_bytes(*bytes))
+    }
 }
 
 impl Log {
-    /// Extends the log to its recorded start and end.
-    pub(super) fn restore_extent(&mut self) -> io::Result<()> {
-        let marker = self.last_marker()?;
-        let recorded = marker.and_then(|marker| marker.body().first_chunk().copied());
+    /// Makes the log begin at its recorded start.
+    pub(super) fn restore_start(&mut self) -> io::Result<()> {
+        let recorded = self.last_marker()?.and_then(|marker| marker.log_start());
         self.is_start_recorded = recorded.is_some() || self.size() == 0;
-        self.begin_by(recorded.map_or(self.start(), Position::from_le_bytes));
+        let start = recorded.unwrap_or(self.start());
+        // No valid marker releases its own file.
+        let start = start.min(self.file_start(self.synced));
+        let start = self.complete_unknown_start(start)?;
+        self.starts = self.starts.split_off(&start);
+        self.begin_by(start);
 
         // A new file is empty at first, but the earlier ones are only deleted once it has a marker.
         let start = self.start();
         if start > 0 && self.known_end <= start && self.next_readable(start)?.is_none() {
             self.begin_by(start - 1);
         }
+        Ok(())
+    }
+
+    /// A start one byte before a file only records that something is missing. Moves such a start
+    /// back over the files that have returned since, and that lead up to that file.
+    fn complete_unknown_start(&self, mut start: Position) -> io::Result<Position> {
+        let mut end = start + 1;
+        if self.starts.contains(&end) {
+            for (&first, &length) in self.files.list()?.range(..end).rev() {
+                if first + length != end {
+                    break;
+                }
+                (start, end) = (first, first);
+            }
+        }
+        Ok(start)
+    }
+
+    /// Extends the log to its recorded end.
+    pub(in crate::storage) fn restore_end(&mut self) -> io::Result<()> {
         self.skip_to(self.known_end)
+    }
+
+    /// Where each file begins that precedes the log, in ascending order.
+    pub fn earlier_files(&self) -> io::Result<Vec<Position>> {
+        let starts = self.files.list()?.into_keys();
+        Ok(starts.take_while(|start| *start < self.start()).collect())
+    }
+
+    /// The durable positions that each file should hold.
+    pub fn file_ranges(&self) -> impl Iterator<Item = Range<Position>> {
+        let ends = self.starts.iter().skip(1).chain([&self.synced]);
+        self.starts
+            .iter()
+            .zip(ends)
+            .map(|(start, end)| *start..*end)
     }
 
     /// The last marker in the newest file that has any record.
@@ -80,7 +127,7 @@ impl Log {
             .files
             .list()?
             .into_keys()
-            .next()
+            .find(|start| *start >= self.start())
             .unwrap_or(self.start()))
     }
 
@@ -114,12 +161,20 @@ impl Log {
     /// The ranges of the log that are missing from its files now. Reads no record, and also finds a
     /// deleted file that this process can still read.
     pub fn gaps(&self) -> io::Result<Vec<Range<Position>>> {
-        let lengths = self.files.list_again()?;
-        let ends = self.starts.iter().skip(1).chain([&self.synced]);
-        let missing = self.starts.iter().zip(ends).map(|(start, end)| {
-            let length = lengths.get(start).copied().unwrap_or(0);
-            start + length..*end
+        Ok(self.missing_from(&self.files.list_again()?))
+    }
+
+    /// Like [`Log::gaps`], without asking the file system whether older files have changed since
+    /// the log was opened.
+    pub fn known_gaps(&self) -> io::Result<Vec<Range<Position>>> {
+        Ok(self.missing_from(&self.files.list()?))
+    }
+
+    fn missing_from(&self, lengths: &BTreeMap<Position, u64>) -> Vec<Range<Position>> {
+        let missing = self.file_ranges().map(|file| {
+            let length = lengths.get(&file.start).copied().unwrap_or(0);
+            file.start + length..file.end
         });
-        Ok(missing.filter(|gap| !gap.is_empty()).collect())
+        missing.filter(|gap| !gap.is_empty()).collect()
     }
 }

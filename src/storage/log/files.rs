@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::SpooledTempFile;
 
 use super::segments::Segments;
+use super::set_aside::StrayFiles;
 use crate::model::codec::{encode, read};
 use crate::platform::environment::{self, Limit};
 use crate::platform::{self, Visibility};
@@ -53,6 +54,14 @@ pub trait Files: Send + Sync {
     /// store. Durable when it returns. Does not change [`Files::format`].
     fn allow_drops(&self) -> io::Result<()> {
         Ok(())
+    }
+
+    /// Takes the file that begins at `start` out of the log, and keeps it for the operator.
+    fn set_aside(&self, _start: Position) {}
+
+    /// The files that any process has set aside, and that still exist.
+    fn stray_files(&self) -> Vec<PathBuf> {
+        Vec::new()
     }
 
     /// Like [`Files::list`], but notices the files that other programs have deleted or truncated.
@@ -154,6 +163,7 @@ struct LogStamp {
 /// Log files in a dedicated directory, each named after its start position.
 pub struct LogDirectory {
     segments: Segments,
+    strays: StrayFiles,
     /// The end of the records. Changes only while `tail` is locked.
     end: AtomicU64,
     /// Held across syncs, so readers must not lock it.
@@ -209,6 +219,7 @@ impl LogDirectory {
         let format = AtomicU32::new(1);
         let raise_format = Box::new(|_| Ok(())) as _;
         Ok(Self {
+            strays: StrayFiles::new(segments.path()),
             segments,
             end: end.into(),
             tail,
@@ -321,8 +332,25 @@ impl Files for LogDirectory {
     }
 
     fn delete(&self, start: Position) -> io::Result<()> {
+        if self.is_read_only {
+            return Err(io::ErrorKind::ReadOnlyFilesystem.into());
+        }
+
         environment::before_log_change(0)?;
+        // A process that was killed may have written the marker that releases the file.
+        self.sync_inherited_writes()?;
         self.segments.delete(start)
+    }
+
+    fn set_aside(&self, start: Position) {
+        let must_stay = self.is_read_only
+            || self.segments.file_path(start).is_err()
+            || self.sync_inherited_writes().is_err();
+        self.strays.add(self.segments.forget(start), must_stay);
+    }
+
+    fn stray_files(&self) -> Vec<PathBuf> {
+        self.strays.list()
     }
 
     fn read(&self, at: Position, buffer: &mut [u8]) -> io::Result<usize> {

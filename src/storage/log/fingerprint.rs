@@ -57,7 +57,7 @@ impl RangeChecksum {
         })
     }
 
-    fn matches(&self, files: &dyn Files) -> io::Result<bool> {
+    pub fn matches(&self, files: &dyn Files) -> io::Result<bool> {
         Ok(Self::empty(self.start).extended(files, self.end)? == *self)
     }
 }

@@ -191,6 +191,12 @@ impl Segments {
         }
     }
 
+    /// Stops listing and reading a file, and returns its path.
+    pub fn forget(&self, start: Position) -> PathBuf {
+        self.state_mut().segments.remove(&start);
+        self.path.join(file_name(start))
+    }
+
     /// The path of the file that begins at `start`. Fails if the directory was moved, because its
     /// old path may now hold another store.
     pub fn file_path(&self, start: Position) -> io::Result<PathBuf> {
@@ -283,7 +289,7 @@ impl State {
     }
 }
 
-fn file_name(start: Position) -> String {
+pub fn file_name(start: Position) -> String {
     format!("{start:020}.log")
 }
 

@@ -197,15 +197,16 @@ impl WriterThread {
         if self.compaction.pass.is_some() || self.files.free().unwrap_or(0) == 0 {
             return Ok(());
         }
+        // A gap may be the only sign that writes are lost, so only a repair may remove it.
+        if !lock(&self.disk).log().known_gaps()?.is_empty() {
+            return Ok(());
+        }
         self.resume_pass(Origin::Background, span)?;
         let slack = SLACK_FILES * self.file_bytes();
         let limit = 2 * self.live_size().bytes() + slack;
         if self.compaction.pass.is_some() || size <= limit {
             return Ok(());
         }
-        // A gap takes no space, and may be the only sign that whole spaces are lost.
-        let gaps = lock(&self.disk).log().gaps()?;
-        let size = size.saturating_sub(gaps.iter().map(|gap| gap.end - gap.start).sum());
         if lock(&self.disk).is_merging() {
             self.compaction.schedule.reconsider();
             return Ok(());

@@ -202,16 +202,11 @@ impl WriterThread {
         Ok(match stage {
             Stage::Preparing | Stage::Copying(_) if self.copy_selected(pass)? => stage,
             Stage::Preparing | Stage::Selecting => Stage::Selected(self.select(pass)?),
-            Stage::Copying(until) => {
+            Stage::Copying(until) => Stage::Syncing(until),
+            Stage::Syncing(until) => {
                 // Move the cursors of idle spaces into the files that remain.
                 self.touched_spaces.extend(self.replicas.keys().cloned());
                 lock(&self.disk).prepare_truncation(until)?;
-                Stage::Syncing(until)
-            }
-            Stage::Syncing(until) => {
-                // Its files may have been deleted.
-                let synced = self.index.sync();
-                synced.inspect_err(|_| lock(&self.disk).invalidate_index())?;
                 Stage::Deleting(until)
             }
             Stage::Deleting(until) if lock(&self.disk).delete_oldest_file(until)? => stage,

@@ -80,7 +80,7 @@ pub(super) enum Stage {
     Selected(Position),
     /// Copying those patterns.
     Copying(Position),
-    /// Making the index durable, so that it needs none of those records either.
+    /// Making the index durable, so that it needs none of those records, and releasing their files.
     Syncing(Position),
     /// Deleting the files before that position.
     Deleting(Position),

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::page_bytes;
 use crate::model::{Content, Digest, Key, PatternId, SpaceName, Versions};
 use crate::replica::{self, Position, State, Storage};
-use crate::storage::SpaceReplica;
+use crate::storage::{SpaceReplica, lock};
 use crate::writer::error::{Error, ErrorKind, Result};
 use crate::writer::handle::Writer;
 
@@ -51,16 +51,29 @@ pub struct DumpEnd {
 }
 
 impl Writer {
-    /// Finishes any pending merge in the space. Fails if patterns are lost.
+    /// Fails if a part of the log is missing, because a dump could replace a more complete one.
+    pub fn check_no_gap(&self) -> Result<()> {
+        let gaps = self.inspect_store(|writer| Ok(lock(&writer.disk).log().known_gaps()?))?;
+        if gaps.is_empty() {
+            return Ok(());
+        }
+        let message = "a log file is missing or truncated, so a dump may lack writes: keep the \
+                       earlier backups, and repair the store first";
+        Err(Error::new(ErrorKind::Damaged, message))
+    }
+
+    /// Finishes any pending merge in the space. Fails if patterns or log files are lost.
     pub fn start_dump(&self, space: &SpaceName) -> Result<DumpStart> {
         // A backup probes for the tombstones of every space, which this answers without a job.
         self.existing(space)?;
-        self.inspect_whole(space, |replica| {
+        let start = self.inspect_whole(space, |replica| {
             Ok(DumpStart {
                 position: replica.storage().log_end(),
                 generation: Some(replica.storage().generation()),
             })
-        })
+        })?;
+        self.check_no_gap()?;
+        Ok(start)
     }
 
     /// Compares a space with the `digests` of the patterns in a dump. Fails if patterns are lost,

@@ -300,7 +300,8 @@ pub fn report_erasure(
     for message in &erased.messages {
         say!("{message}");
     }
-    if !store.is_attached() && erased.nodes.iter().any(|node| !node.is_done) {
+    let mut others = erased.nodes.iter().skip(1);
+    if !store.is_attached() && others.any(|node| !node.is_done) {
         let serve = serve_again(store);
         say!("run `consilience {serve}` now, so that the other nodes erase it too");
     }

@@ -109,6 +109,7 @@ impl Report {
             "log_bytes": status.log_bytes,
             "write_failure": status.write_failure,
             "damage": store.maintenance().known_damage()?,
+            "stray_files": store.maintenance().stray_files()?,
             "connected": self.peers.is_some(),
             "revoked": self.revoked_id.is_some(),
             "limits": store.cluster().saved_spaces().ok().map(|saved| saved.limits),
@@ -181,6 +182,15 @@ fn report_failures(store: &Store, write_failure: Option<&str>) -> Result<()> {
     }
     for problem in store.maintenance().known_damage()? {
         say!("{problem}");
+    }
+    let strays = store.maintenance().stray_files()?;
+    if !strays.is_empty() {
+        say!(
+            "these log files come from another store or an older copy, and are not used: {}. They \
+             may hold lost or erased data, so no erasure is finished on this node until you delete \
+             them or move them elsewhere",
+            strays.join(", ")
+        );
     }
     Ok(())
 }

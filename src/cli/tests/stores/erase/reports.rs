@@ -40,6 +40,27 @@ fn an_unknown_id_keeps_the_history_and_is_not_reported_as_erased() {
 }
 
 #[test]
+fn a_node_with_stray_files_names_them_and_finishes_no_erasure() {
+    let root = tempfile::tempdir().unwrap();
+    let [(a, _a), (b, _b)] = &two_nodes(root.path());
+    let stray = b.join("log.stray/00000000000000000000.log");
+    std::fs::create_dir(stray.parent().unwrap()).unwrap();
+    std::fs::write(&stray, "old records").unwrap();
+    assert_eq!(
+        json(&ok(b, &["status", "--json"]))["stray_files"][0],
+        stray.to_str().unwrap()
+    );
+
+    let erase = ["erase", "door", "--timeout", "2"];
+    fails(a, 1, &erase);
+    assert!(fails(b, 1, &erase).contains("stray"));
+    std::fs::remove_file(stray).unwrap();
+    until("the erasure finishes", || {
+        crate::run(a, &erase).status.success()
+    });
+}
+
+#[test]
 fn an_unknown_id_keeps_the_history_without_peers_and_in_local_spaces() {
     let root = tempfile::tempdir().unwrap();
     let store = &root.path().join("store");

@@ -1,0 +1,104 @@
+//! Limits the effect of a peer's damaged log on a healthy replica.
+//!
+//! A replica that merges the version vector of a damaged peer may miss the effects of the events
+//! that were new to it, so it **adopts** the marker `DAMAGED_LOG`. Its own data is intact: if it
+//! lacks an entry of any other event, that entry was removed. [`Lost::intact`] records the bound.
+//!
+//! The protocol only says whether a replica is marked. A peer that merges a marked state therefore
+//! keeps the entries that this state lacks, and a damaged peer can regain them from a stale one.
+//! Equal version vectors with different roots would later be repaired by a union, which undoes the
+//! removal everywhere. So a marked replica repeats, as new events, the removals that it is sure of
+//! and that a peer with all its events has missed.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use crdts::CmRDT;
+
+use crate::model::{Actor, Dot, Parts, PatternId, Planned, Versions};
+use crate::replica::error::Result;
+use crate::replica::state::{Batch, DAMAGED_LOG, Replica};
+use crate::replica::storage::{Lost, Storage};
+
+/// The entries of each pattern that a peer has sent, and that this replica has removed.
+pub(in crate::replica) type MissedRemovals = BTreeMap<PatternId, Vec<Dot>>;
+
+impl Lost {
+    /// The events of an actor whose effects may be missing have the counters `start + 1..=end`.
+    fn doubtful(&self, actor: Actor) -> Range<u64> {
+        let intact = self.intact.as_ref().map_or(0, |intact| intact.get(&actor));
+        intact..self.versions.get(&actor)
+    }
+
+    fn doubtful_ranges(&self) -> impl Iterator<Item = (&Actor, Range<u64>)> {
+        let actors = self.versions.dots.keys();
+        actors
+            .map(|actor| (actor, self.doubtful(*actor)))
+            .filter(|(_, events)| !events.is_empty())
+    }
+
+    /// Whether the entry of this event may be missing although it was never removed.
+    pub(in crate::replica) fn may_lack(&self, dot: &Dot) -> bool {
+        let events = self.doubtful(dot.actor);
+        events.start < dot.counter && dot.counter <= events.end
+    }
+
+    /// Whether `versions` has all events whose effects may be missing.
+    pub(in crate::replica) fn is_covered_by(&self, versions: &Versions) -> bool {
+        self.doubtful_ranges()
+            .all(|(actor, events)| versions.get(actor) >= events.end)
+    }
+
+    /// Whether a peer at `versions` can have an entry that is lost here.
+    pub(in crate::replica) fn concerns(&self, versions: &Versions) -> bool {
+        let mut ranges = self.doubtful_ranges();
+        self.intact.is_none() || ranges.any(|(actor, events)| versions.get(actor) > events.start)
+    }
+}
+
+impl<S: Storage + ?Sized> Replica<S> {
+    /// Whether this replica has the marker because of damage to its own log. A marker that an
+    /// earlier version has adopted counts too.
+    pub(in crate::replica) fn has_own_damage(&self) -> bool {
+        matches!(self.lost.get(&DAMAGED_LOG), Some(lost) if lost.intact.is_none())
+    }
+
+    /// Marks the events of a marked peer that are new to this replica.
+    pub(in crate::replica) fn adopt_marker(&mut self, theirs: &Versions, rows: &mut Batch) {
+        debug_assert!(!self.has_own_damage(), "an own loss is never narrowed");
+        let mut intact = self.versions.clone();
+        let mut versions = self.versions.clone();
+        if let Some(earlier) = self.lost.get(&DAMAGED_LOG) {
+            for (actor, events) in earlier.doubtful_ranges() {
+                intact.dots.insert(*actor, events.start);
+                versions.dots.insert(*actor, events.end);
+            }
+        }
+        for (actor, counter) in &theirs.dots {
+            if *counter > self.versions.get(actor) {
+                versions.apply(crdts::Dot::new(*actor, *counter));
+            }
+        }
+
+        let lost = Lost {
+            intact: Some(Arc::new(intact)),
+            ..self.lost_with_random_digest(None, versions)
+        };
+        self.set_lost(DAMAGED_LOG, Some(lost), rows);
+    }
+
+    /// Writes events that remove entries which this replica has already removed.
+    pub(in crate::replica) fn repeat_removals(&mut self, missed: MissedRemovals) -> Result<()> {
+        for (pattern, mut dots) in missed {
+            // A damaged log can have a removal without the event that it refers to.
+            let own = self.entries(&pattern)?;
+            dots.retain(|dot| self.has_applied(dot) && own.get(dot).is_none());
+            if !dots.is_empty() {
+                let removes = dots.into_iter().map(|dot| (dot, Parts::All)).collect();
+                self.write_plan(&pattern, Planned::removing(removes), false)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -179,7 +179,7 @@ pub struct Remove {
     /// history of all facts
     #[arg(long, requires = "name")]
     pub erase: bool,
-    /// Do not ask for confirmation
+    /// Do not ask for confirmation with --about or --belief
     #[arg(long)]
     pub yes: bool,
 }
@@ -228,12 +228,11 @@ fn remove_in(store: &Store, options: &Remove, cli: &Cli) -> Result<()> {
         (selected, is_wider)
     };
 
-    let loses_text = (*all || options.forever) && includes_stored_fact(&space, &ids);
-    if loses_text {
+    if (*all || options.forever) && includes_stored_fact(&space, &ids) {
         let option = if *all { "--all" } else { "--forever" };
         say!("{option} bypasses the trash, so `removed` cannot restore the text of a fact");
     }
-    if (is_wider || loses_text) && !options.yes {
+    if is_wider && !options.yes {
         ask_in_terminal("Remove", ids.len())?;
     }
 

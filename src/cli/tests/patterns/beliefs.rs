@@ -155,7 +155,7 @@ fn in_a_terminal_only_a_wider_selection_needs_confirmation() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_removal_that_bypasses_the_trash_warns_and_asks_before_a_fact_is_lost() {
+fn a_removal_that_bypasses_the_trash_warns_and_stops_no_script() {
     for option in ["--all", "--forever"] {
         let directory = tempfile::tempdir().unwrap();
         let store = directory.path().join("store");
@@ -172,19 +172,13 @@ fn a_removal_that_bypasses_the_trash_warns_and_asks_before_a_fact_is_lost() {
         let (code, screen) = in_terminal(&store, &remove("rain"), "");
         assert!(code == Some(0) && !screen.contains("trash"), "{screen}");
 
-        let command = remember("Likes tea");
-        let (code, screen) = in_terminal(&store, &command, "n\n");
-        assert!(code == Some(1) && screen.contains("[y/N]"), "{screen}");
-        assert!(ok(&store, &["recall"]).contains("Likes tea"));
-        let (code, screen) = in_terminal(&store, &format!("{command} --yes"), "");
-        assert!(code == Some(0) && !screen.contains("[y/N]"), "{screen}");
-        assert!(!screen.contains("no effect"), "{screen}");
-
-        // Scripts are only warned.
-        let command = remember("Likes coffee");
-        let message = fails(&store, 0, &command.split(' ').collect::<Vec<_>>());
-        assert!(message.contains("bypasses the trash"), "{message}");
-        assert!(!ok(&store, &["recall"]).contains("Likes"));
+        for (text, yes) in [("Likes tea", ""), ("Likes coffee", " --yes")] {
+            let (code, screen) = in_terminal(&store, &(remember(text) + yes), "n\n");
+            assert!(code == Some(0) && !screen.contains("[y/N]"), "{screen}");
+            assert!(screen.contains("bypasses the trash"), "{screen}");
+            assert!(!screen.contains("no effect"), "{screen}");
+            assert!(!ok(&store, &["recall"]).contains("Likes"));
+        }
     }
 }
 

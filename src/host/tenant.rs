@@ -121,10 +121,15 @@ impl Tenant {
     /// A failure to read the store is also logged and counted in the metrics.
     pub fn recall_text(&self, text: &str, limit: usize) -> Result<Vec<BeliefHit>> {
         let keywords = Keywords::new(text);
-        let hits = self.read(|space| space.query().text(text).limit(limit).beliefs())?;
         let is_match =
-            |hit: &BeliefHit| is_served(&hit.belief) && !matches_only_id(&keywords, &hit.belief);
-        Ok(hits.into_iter().filter(is_match).collect())
+            |belief: &BeliefSummary| is_served(belief) && !matches_only_id(&keywords, belief);
+        self.read(|space| {
+            space
+                .query()
+                .text(text)
+                .limit(limit)
+                .beliefs_where(&is_match)
+        })
     }
 
     /// Returns up to `limit` beliefs whose cosine similarity to `vector` is at least `threshold`,
@@ -135,8 +140,14 @@ impl Tenant {
         threshold: f32,
         limit: usize,
     ) -> Result<Vec<BeliefHit>> {
-        let mut hits = self.read(|space| space.query().vector(vector).limit(limit).beliefs())?;
-        hits.retain(|hit| is_served(&hit.belief) && hit.score >= threshold);
+        let mut hits = self.read(|space| {
+            space
+                .query()
+                .vector(vector)
+                .limit(limit)
+                .beliefs_where(&is_served)
+        })?;
+        hits.retain(|hit| hit.score >= threshold);
         Ok(hits)
     }
 

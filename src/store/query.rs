@@ -8,7 +8,7 @@ mod beliefs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use self::beliefs::{beliefs_of_hits, nearest_beliefs, text_digests};
+use self::beliefs::{Keep, beliefs_of_hits, nearest_beliefs, text_digests};
 use super::space::Space;
 use super::space::parse_ids;
 use crate::beliefs::BeliefSummary;
@@ -178,13 +178,18 @@ impl QueryBuilder<'_> {
     /// Like [`run`](Self::run), but returns each visible belief once instead of the stored
     /// patterns. Loads the [summaries](crate::Inspector::belief_summaries) of the space.
     pub fn beliefs(&self) -> Result<Vec<BeliefHit>> {
+        self.beliefs_where(&|_| true)
+    }
+
+    /// Like [`beliefs`](Self::beliefs), for the beliefs that pass `keep`. The limit applies last.
+    pub(crate) fn beliefs_where(&self, keep: Keep<'_>) -> Result<Vec<BeliefHit>> {
         let selection = self.selection()?;
         let beliefs = self.space.inspect().belief_summaries()?;
         if !self.is_ranked() {
             let is_selected = |member: &Arc<Pattern>| selection.includes(member);
             let selected = beliefs
                 .iter()
-                .filter(|belief| belief.members.iter().any(is_selected));
+                .filter(|belief| keep(belief) && belief.members.iter().any(is_selected));
             let hits = selected
                 .cloned()
                 .map(|belief| BeliefHit { belief, score: 0.0 });
@@ -194,9 +199,9 @@ impl QueryBuilder<'_> {
         let hits = self.rank(&|ranking, count| match ranking {
             Ranking::Text(text) => {
                 let top = |count| self.text_matches(text, count, &selection);
-                beliefs_of_hits(&beliefs, count, &selection, top)
+                beliefs_of_hits(&beliefs, count, &selection, keep, top)
             }
-            Ranking::Vector(vector) => nearest_beliefs(&beliefs, vector, count, &selection),
+            Ranking::Vector(vector) => nearest_beliefs(&beliefs, vector, count, &selection, keep),
         })?;
         let hits = hits.into_iter().filter_map(|(pattern, score)| {
             let belief = beliefs.get(pattern.id.as_str())?.clone();

@@ -2,17 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use crate::beliefs::BeliefSummaries;
+use crate::beliefs::{BeliefSummaries, BeliefSummary};
 use crate::model::codec::content_digest;
 use crate::model::{Content, Digest, Embedding, Pattern, Quote};
 use crate::search::{SearchHit, Selection, TextMatch};
 use crate::writer::Result;
+
+/// Whether a belief may be a result.
+pub type Keep<'a> = &'a dyn Fn(&BeliefSummary) -> bool;
 
 /// Returns the beliefs of the best stored patterns. `top` returns a given number of those.
 pub fn beliefs_of_hits(
     beliefs: &BeliefSummaries,
     count: usize,
     selection: &Selection,
+    keep: Keep<'_>,
     top: impl Fn(usize) -> Result<Vec<TextMatch>>,
 ) -> Result<Vec<SearchHit>> {
     let mut requested = count;
@@ -32,7 +36,7 @@ pub fn beliefs_of_hits(
                     .text
                     .iter()
                     .all(|text| Quote::is_allowed(text, |id| belief.cites(id)));
-            (is_shown && seen.insert(&belief.pattern.id))
+            (is_shown && seen.insert(&belief.pattern.id) && keep(belief))
                 .then(|| (belief.pattern.clone(), stored.score))
         });
 
@@ -57,10 +61,11 @@ pub fn nearest_beliefs(
     vector: &[f32],
     count: usize,
     selection: &Selection,
+    keep: Keep<'_>,
 ) -> Result<Vec<SearchHit>> {
     Embedding::f32(vector)?;
     let mut scored = Vec::new();
-    for belief in beliefs.iter() {
+    for belief in beliefs.iter().filter(|belief| keep(belief)) {
         let selected = belief
             .members
             .iter()

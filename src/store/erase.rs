@@ -153,24 +153,19 @@ impl Space {
 
     /// Removes all patterns and tombstones.
     fn remove_everything(&self) -> Result<()> {
-        let tombstones = self.replication().tombstones()?;
+        // The erasure also binds the engines that have yet to make their first report.
+        let tombstones = self.tombstone_space();
+        tombstones.call(Call::create_space)?;
+
         let mut ids = BTreeSet::from_iter(self.inspect().ids()?);
-        if let Some(tombstones) = &tombstones {
-            ids.extend(
-                tombstones
-                    .inspect()
-                    .ids()?
-                    .into_iter()
-                    .filter(|id| !is_sentinel(id)),
-            );
-        }
+        let removed = tombstones.inspect().ids()?;
+        ids.extend(removed.into_iter().filter(|id| !is_sentinel(id)));
         self.record_erased_episodes(&ids)?;
-        if let Some(tombstones) = &tombstones {
-            // The time also covers the episodes that no pattern and no tombstone has recorded.
-            let header = ErasedHeader::read(tombstones.get(ErasedHeader::ID)?.as_ref());
-            let updates = header.erase_space(milliseconds(environment::now()))?;
-            tombstones.change_all(timestamped(updates))?;
-        }
+
+        // The time also covers the episodes that no pattern and no tombstone has recorded.
+        let header = ErasedHeader::read(tombstones.get(ErasedHeader::ID)?.as_ref());
+        let updates = header.erase_space(milliseconds(environment::now()))?;
+        tombstones.change_all(timestamped(updates))?;
 
         self.remove_with_tombstones(&ids, REMOVAL_BATCH).map(drop)
     }

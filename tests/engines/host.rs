@@ -221,3 +221,41 @@ fn a_failed_read_does_not_fall_back_to_a_forgotten_episode() {
     host.close();
     assert!(tenant.beliefs().is_empty());
 }
+
+#[test]
+fn beliefs_without_episodes_do_not_count_towards_the_limit_of_a_recall() {
+    let store = Store::in_memory().unwrap();
+    let host = host(&store);
+    let tenant = host.tenant("s").unwrap();
+    let cited = Observation::new("cited").episodes(["ep-1"]);
+    let observations = [
+        Observation::new("empty").text("rain").vector(&[1.0, 0.0]),
+        cited.text("rain or snow").vector(&[1.0, 1.0]),
+    ];
+    store.space("s").unwrap().observe_all(observations).unwrap();
+
+    for hits in [
+        tenant.recall_vector(&[1.0, 0.0], 0.5, 1),
+        tenant.recall_text("rain", 1),
+    ] {
+        assert_eq!(hits.unwrap()[0].belief.id(), "cited");
+    }
+}
+
+#[test]
+fn the_erasure_of_a_tenant_binds_an_engine_that_has_not_reported_yet() {
+    let store = Store::in_memory().unwrap();
+    store.space("s").unwrap().cite("loaded", ["ep-1"]).unwrap();
+    store
+        .maintenance()
+        .erase_space("s", Duration::ZERO)
+        .unwrap();
+
+    let host = host(&store);
+    let tenant = host.tenant("s").unwrap();
+    let run = [Observation::new("rain").episodes(["ep-2"]).vector(&[1.0])];
+    let yesterday = SystemTime::now() - Duration::from_secs(24 * 3600);
+    let report = tenant.report(run, |_| Some((yesterday, String::new())));
+    assert_eq!(report.unwrap().changed, 0);
+    assert!(tenant.beliefs().is_empty());
+}

@@ -307,6 +307,19 @@ pub fn report_local_spaces(store: &Store) -> Result<()> {
     Ok(())
 }
 
+/// Tells the user what to do about the log files that a store has set aside, if there are any.
+pub fn report_stray_files(paths: &[String]) {
+    if !paths.is_empty() {
+        say!(
+            "these log files come from another store or another copy, and are not used: {}. If you \
+             have just restored a backup, they may be its data: do not sync, and restore it into \
+             an empty directory. Otherwise delete them or move them elsewhere, because no erasure \
+             is finished on this node until then",
+            paths.join(", ")
+        );
+    }
+}
+
 /// Whether all patterns of a space have been removed.
 pub fn is_emptied(space: &SpaceStatus) -> bool {
     space.patterns == 0 && space.lost == 0 && space.events > 0

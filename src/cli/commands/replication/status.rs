@@ -23,7 +23,7 @@ use crate::commands::team;
 use crate::failure::Result;
 use crate::node::remotes;
 use crate::options::Cli;
-use crate::stores::source::{Source, is_emptied, open, report_local_spaces};
+use crate::stores::source::{Source, is_emptied, open, report_local_spaces, report_stray_files};
 use crate::ui::output::Stdout;
 use crate::ui::terminal::say;
 
@@ -183,15 +183,7 @@ fn report_failures(store: &Store, write_failure: Option<&str>) -> Result<()> {
     for problem in store.maintenance().known_damage()? {
         say!("{problem}");
     }
-    let strays = store.maintenance().stray_files()?;
-    if !strays.is_empty() {
-        say!(
-            "these log files come from another store or an older copy, and are not used: {}. They \
-             may hold lost or erased data, so no erasure is finished on this node until you delete \
-             them or move them elsewhere",
-            strays.join(", ")
-        );
-    }
+    report_stray_files(&store.maintenance().stray_files()?);
     Ok(())
 }
 

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use crate::failure::{Code, Result};
 use crate::options::Cli;
+use crate::stores::source::report_stray_files;
 use crate::ui::output::Stdout;
 use crate::ui::terminal::say;
 
@@ -31,6 +32,7 @@ pub struct Report {
     own_id: String,
     addresses: Vec<String>,
     bound: Vec<String>,
+    stray_files: Vec<String>,
     /// Of the remotes that reach the members, the one that is furthest behind.
     remote: Option<LinkStatus>,
 }
@@ -160,6 +162,7 @@ impl Report {
             own_id: String::new(),
             addresses: Vec::new(),
             bound: Vec::new(),
+            stray_files: Vec::new(),
         };
         if report.listed.is_attached {
             let state = report.fill(memories);
@@ -173,6 +176,7 @@ impl Report {
 
     fn fill(&mut self, memories: &SharedMemories) -> Result<State> {
         let memory = memories.open(&self.listed.id)?;
+        self.stray_files = memory.store().maintenance().stray_files()?;
         self.patterns = Some(memory.space().len()?);
         self.root = Some(memory.space().replication().root()?.to_string());
         self.members = memory.membership()?.list().to_vec();
@@ -358,6 +362,10 @@ pub fn print(reports: &[Report], cli: &Cli) -> Result<()> {
             say!("new facts in {directory} go to \"{}\"", report.listed.name);
         }
         report.advise(cli);
+        // The status of a selected memory has named them already.
+        if cli.shared_memory().is_none() {
+            report_stray_files(&report.stray_files);
+        }
     }
     Ok(())
 }

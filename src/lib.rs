@@ -250,7 +250,9 @@ pub use transfer::Loaded;
 #[doc(hidden)]
 pub use transfer::backup::BackupWriter;
 #[doc(hidden)]
-pub use transfer::load::Dumps;
+pub use transfer::selection::{Deletion, Dumps};
+#[doc(hidden)]
+pub use transfer::spool::Spool;
 pub use writer::{Cursor, Damage, EmbeddingMatrix, Error, ErrorKind, ErrorReason, PastChange};
 
 #[cfg(doctest)]

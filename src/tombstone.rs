@@ -96,5 +96,8 @@ pub use self::marker::{BY_MEANING, THRESHOLD_SETTING, is_blank, is_sentinel, spa
 pub use self::record::Tombstone;
 pub use self::retired::RetiredHeader;
 pub use self::threshold::Threshold;
-pub use self::updates::{Source, cited_again, forever, retracted, updates_for, written_again};
+pub use self::updates::{
+    Source, cited_again, forever, restored, retracted, retraction_updates, updates_for,
+    written_again,
+};
 pub use self::verdict::Verdict;

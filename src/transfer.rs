@@ -7,10 +7,12 @@
 pub mod backup;
 mod dump;
 mod lines;
-pub mod load;
+mod load;
 mod parse;
 mod plain;
-mod spool;
+mod restore;
+pub mod selection;
+pub mod spool;
 mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +41,9 @@ pub struct Loaded {
     /// Patterns whose label, episodes, confidence or strength was edited in the dump. Such edits
     /// have no effect, because only the events are loaded.
     pub edited: BTreeSet<PatternId>,
+    /// Whether the dump's tombstones were left out, because the destination holds other data that
+    /// they could delete. The trash is then missing, and engines can report removed patterns again.
+    pub has_skipped_tombstones: bool,
 }
 
 impl Loaded {
@@ -50,6 +55,7 @@ impl Loaded {
             removed: 0,
             unknown_fields: BTreeSet::new(),
             edited: BTreeSet::new(),
+            has_skipped_tombstones: false,
         }
     }
 }

@@ -379,7 +379,7 @@ pub enum Verb {
     },
     /// Merge dumps into the store, or add observations from files
     #[command(after_help = OBSERVATIONS)]
-    Load(maintenance::Load),
+    Load(maintenance::load::Load),
     /// Print the Merkle root hash, which matches on nodes in sync
     Root(Source),
     /// List the patterns that differ between two stores or dumps

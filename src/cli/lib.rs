@@ -235,7 +235,7 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
         Verb::Separate { since, starts } => cluster::separate(since, starts, cli),
         Verb::Isolate { peers } => cluster::isolate(&peers, cli),
         Verb::Dump { source, file, all } => maintenance::dump(&source, file.as_deref(), all, cli),
-        Verb::Load(options) => maintenance::load(&options, cli),
+        Verb::Load(options) => maintenance::load::load(&options, cli),
         Verb::Root(source) => maintenance::root(&source, cli),
         Verb::Diff { a, b } => diff::diff(&a, &b, cli),
         Verb::Verify(source) => maintenance::verify(&source.select(cli)),

@@ -366,6 +366,9 @@ calls! {
         => writer.set_texts(space, id, texts)?;
     stray_files = StrayFiles -> Vec<String>, Read, SHORT, encode, Nothing
         => writer.stray_files();
+    /// Like `Restore`, for states that the space has just merged.
+    reissue = Reissue(space: SpaceName, states: Arc<Vec<State>>) -> (), Write, LONG, encode, Nothing
+        => writer.reissue(space, states)?;
 
     // Older forms of `SearchWhere` and `SimilarWhere`. Only `remote/older.rs` creates them.
     search = Search(space: SpaceName, words: String, count: usize)

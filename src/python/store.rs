@@ -533,13 +533,30 @@ impl Store {
             Err(PyOSError::new_err((number, message, file)))
         })?;
         let store = self.get()?;
-        let (warning, report) = write(move || -> Result<_, MemoryError> {
+        let (mut warnings, report) = write(move || -> Result<_, MemoryError> {
             let backup = Backup::read(&store, &mut BufReader::new(opened), None)?;
-            Ok((backup.origin_warning(), backup.load(restore)?))
+            let mut warnings = Vec::from_iter(backup.origin_warning());
+            if restore {
+                // A dropped space fails the load, so these were erased.
+                let erased = backup.deleted_spaces()?.into_keys();
+                warnings.extend(erased.map(|space| {
+                    format!("the restore has brought back data of the erased space \"{space}\"")
+                }));
+            }
+            Ok((warnings, backup.load(restore)?))
         })?;
-        if let Some(warning) = warning {
-            warn(&warning)?;
+        for loaded in report
+            .spaces
+            .iter()
+            .filter(|each| each.has_skipped_tombstones)
+        {
+            warnings.push(format!(
+                "the trash and the other records of deletions were not loaded into \"{}\", because \
+                 they come from an unrelated space",
+                loaded.space
+            ));
         }
+        warnings.iter().try_for_each(|warning| warn(warning))?;
         if report.skipped_pins > 0 {
             warn("some pins are only in the dump: pass `restore=True` to add them")?;
         }

@@ -130,7 +130,7 @@ pub struct State {
 }
 
 impl State {
-    pub(super) fn drop_unreferenced_contents(&mut self) {
+    pub(crate) fn drop_unreferenced_contents(&mut self) {
         let referenced = self.entries.contents();
         self.contents
             .retain(|content| referenced.contains(&content_digest(&self.pattern, content)));

@@ -251,7 +251,7 @@ impl Space {
     }
 
     /// Reads a tombstone or a sentinel, without leaving the fast open path.
-    pub(super) fn tombstone(&self, id: &str) -> Result<Option<Pattern>> {
+    pub(crate) fn tombstone(&self, id: &str) -> Result<Option<Pattern>> {
         match self.tombstone_space().get(id) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             tombstone => tombstone,

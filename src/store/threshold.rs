@@ -49,11 +49,20 @@ impl Inspector<'_> {
         self.write_threshold(THRESHOLD_SETTING, checked_threshold(cosine)?)
     }
 
-    fn write_threshold(&self, setting: &str, threshold: Threshold) -> Result<()> {
+    /// Writes one of the [`Threshold::SETTINGS`].
+    pub(crate) fn write_threshold(&self, setting: &str, threshold: Threshold) -> Result<()> {
         let id = PatternId::new(setting)?;
         let tombstones = self.space.store.space(space_of(&self.space.name))?;
         let changes = threshold.write(&id, tombstones.get(&id)?.as_ref(), random()?);
         tombstones.change_all(timestamped(changes)).map(drop)
+    }
+
+    /// Reads one of the [`Threshold::SETTINGS`], unless it is missing or damaged.
+    pub(crate) fn stored_threshold(&self, setting: &str) -> Result<Option<Threshold>> {
+        match self.space.tombstone(setting) {
+            Err(error) if error.kind() == ErrorKind::Damaged => Ok(None),
+            stored => Ok(Threshold::stored_in(stored?.as_ref())),
+        }
     }
 
     /// Writes one of the [`Threshold::SETTINGS`], unless it has a value, even a damaged one.

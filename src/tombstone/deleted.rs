@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 
 use super::erased::Erased;
 use super::marker::{ERASED_PREFIX, Marker, Unsalted, id_digest, is_sentinel, to_episodes};
-use crate::model::{Change, EpisodeId, Invalid, Pattern, PatternId, Quote, Text};
+use crate::model::{
+    Change, Entries, EpisodeId, Invalid, Pattern, PatternId, Quote, Text, Versions,
+};
 
 /// The deletions and erasures of a whole space, as one small sentinel summarizes them.
 #[derive(Clone, Default)]
@@ -40,6 +42,17 @@ impl ErasedHeader {
     /// When the whole space was last erased, by the clock of the erasing node.
     pub fn erased_at(&self) -> Option<u64> {
         self.times.last().copied()
+    }
+
+    /// Whether the sentinel with these entries records an erasure of the whole space that a replica
+    /// of the tombstones at `versions` has not seen.
+    pub fn has_erasure_after(entries: &Entries, versions: &Versions) -> bool {
+        let unseen = entries
+            .iter()
+            .filter(|(dot, _)| versions.get(&dot.actor) < dot.counter);
+        let episodes = unseen.flat_map(|(_, entry)| &entry.episodes);
+        let mut markers = episodes.filter_map(Marker::parse);
+        markers.any(|marker| matches!(marker, Marker::SpaceErasedAt(_)))
     }
 
     /// Returns the updates that replace that time, even if a wrong clock has put it after `now`.

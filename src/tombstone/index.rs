@@ -12,7 +12,7 @@ use itertools::{EitherOrBoth, Itertools};
 
 use super::content::real_embedding;
 use super::erased::Erased;
-use super::marker::{BY_MEANING, ERASED_PREFIX, id_digest};
+use super::marker::{BY_MEANING, ERASED_PREFIX, Marker, id_digest};
 use super::record::Tombstone;
 use super::threshold::Threshold;
 use super::unmatched::Unmatched;
@@ -80,6 +80,7 @@ impl TombstoneIndex {
         let threshold = Threshold::of_space(snapshot.as_ref());
         let is_same_threshold = threshold == self.threshold();
         let patterns = snapshot.iter().flat_map(|snapshot| snapshot.values());
+        let patterns = patterns.filter(|pattern| !has_no_removal(pattern));
         let capacity = snapshot.as_ref().map_or(0, |snapshot| snapshot.len());
         let entries = std::mem::replace(&mut self.all, Vec::with_capacity(capacity)).into_iter();
         for pair in entries.merge_join_by(patterns, |old, new| old.pattern.id.cmp(&new.id)) {
@@ -394,6 +395,13 @@ impl TombstoneIndex {
             tombstone.pattern.id == *id || embedding.is_some_and(is_similar)
         })
     }
+}
+
+/// Whether a tombstone only says that its pattern was restored. The recovery of a space leaves one
+/// for each pattern, and in the index they would make all reads of beliefs slower.
+fn has_no_removal(tombstone: &Pattern) -> bool {
+    let is_restore = |episode| matches!(Marker::parse(episode), Some(Marker::Restored(_)));
+    !tombstone.episodes.is_empty() && tombstone.episodes.iter().all(is_restore)
 }
 
 fn add_postings<K: Ord + Clone>(postings: &mut Postings<K>, keys: &BTreeSet<K>, id: &PatternId) {

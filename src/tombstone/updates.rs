@@ -49,7 +49,7 @@ pub fn updates_for(change: &Change, at: u64, source: &mut impl Source, nonce: u6
                     updates.extend(free_capacity(&tombstone, episodes.len()));
                     if keeps_content(&tombstone) && tombstone.embedding.is_some() {
                         // Writing the embedding again would replace the kept one and its label.
-                        updates.extend(cite(&pattern.id, markers(Marker::Retracted, &episodes)));
+                        updates.extend(retraction_updates(&pattern.id, &episodes));
                         return updates;
                     }
                 }
@@ -257,6 +257,11 @@ pub fn retracted(pattern: &Pattern, episodes: &BTreeSet<EpisodeId>) -> Option<Ch
     (!markers.is_empty()).then(|| Change::Observe(tombstone_observation(pattern, markers, None)))
 }
 
+/// Like [`retracted`], for a tombstone that exists and keeps its embedding.
+pub fn retraction_updates(id: &PatternId, episodes: &BTreeSet<EpisodeId>) -> Vec<Change> {
+    cite(id, markers(Marker::Retracted, episodes))
+}
+
 /// Builds one marker of a kind for each id.
 pub fn markers<'a, Id: AsRef<str> + 'a>(
     kind: fn(Digest) -> Marker<'static>,
@@ -274,14 +279,17 @@ pub fn deactivate(tombstone: &Pattern, nonce: u64) -> Vec<Change> {
     }
 
     let mut updates = Vec::from_iter(free_capacity(tombstone, 1));
-    updates.extend(cite(
-        &tombstone.id,
-        Marker::Restored(&nonce_text(nonce)).to_episode(),
-    ));
+    updates.extend(restored(&tombstone.id, nonce));
     if record.is_forever {
         // An earlier version would carry the marker over to its next removal.
         let marker = to_episodes([Marker::Forever]).collect();
         updates.push(Change::Retract(tombstone.id.clone(), marker));
     }
     updates
+}
+
+/// Returns the updates that end every removal of a pattern but the later ones, even those that have
+/// not arrived yet. `nonce` is a random number.
+pub fn restored(id: &PatternId, nonce: u64) -> Vec<Change> {
+    cite(id, Marker::Restored(&nonce_text(nonce)).to_episode())
 }

@@ -9,14 +9,14 @@ use crate::model::SpaceName;
 use crate::process::Call;
 use crate::store::{Space, Store};
 use crate::tombstone::space_of;
-use crate::writer::{DumpStart, ErrorKind, Result, unless_dropped};
+use crate::writer::{DumpStart, Error, ErrorKind, Result, unless_dropped};
 
 impl Store {
     /// Writes a backup of the store: a [dump](Space::dump) of each space. Readers refuse a backup
     /// that ends early.
     ///
     /// A space that is dropped before its turn is left out, with a warning in the log. Dropping the
-    /// space that is being written fails the backup.
+    /// space that is being written fails the backup, and so does a missing log file.
     pub fn dump(&self, output: &mut dyn Write) -> Result<()> {
         self.dump_with_authors(output).map(drop)
     }
@@ -27,6 +27,9 @@ impl Store {
         let mut backup = BackupWriter::new(output);
         for warning in backup.add_store(self)? {
             tracing::warn!("{warning}");
+        }
+        if backup.is_empty() {
+            backup.add_placeholder()?;
         }
         let authors = backup.authors.clone();
         backup.finish()?;
@@ -63,6 +66,14 @@ impl<'a> BackupWriter<'a> {
             let group = groups.entry(name.feed_target().unwrap_or(name.as_str()).into());
             let tombstones = space_of(&name);
             group.or_default().extend([name, tombstones]);
+        }
+
+        // No dump of a space can notice that the log has lost all of them.
+        if groups.is_empty()
+            && let Some(damage) = store.maintenance().known_damage()?.pop()
+        {
+            let message = format!("{damage}: keep the earlier backups, and repair the store first");
+            return Err(Error::new(ErrorKind::Damaged, message));
         }
 
         let mut warnings = Vec::new();
@@ -105,6 +116,11 @@ impl<'a> BackupWriter<'a> {
     /// Adds one space, without its tombstones.
     pub fn add_space(&mut self, space: &Space) -> Result<()> {
         self.write(space, space.call(Call::start_dump)?)
+    }
+
+    /// Adds a dump that changes no store, because readers take an empty file for a failed backup.
+    pub fn add_placeholder(&mut self) -> Result<()> {
+        self.add_space(&Store::private_settings()?)
     }
 
     fn write(&mut self, space: &Space, start: DumpStart) -> Result<()> {

@@ -31,8 +31,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
+use serde::de::{MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::model::codec::{content_digest, encode};
 use crate::model::{
@@ -112,11 +115,44 @@ struct DescriptionLine {
     metadata: Option<String>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize)]
 #[serde(untagged)]
 enum EmbeddingLine {
     F32(Vec<f32>),
-    Int8 { scale: f32, int8: Vec<i8> },
+    Int8(QuantizedLine),
+}
+
+#[derive(Serialize, Deserialize)]
+struct QuantizedLine {
+    scale: f32,
+    int8: Vec<i8>,
+}
+
+/// A derived implementation would buffer each number as an `f64`. Rounding twice changes some
+/// values, such as 7.038531e-26, and with them the digest.
+impl<'de> Deserialize<'de> for EmbeddingLine {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct EmbeddingVisitor;
+
+        impl<'de> Visitor<'de> for EmbeddingVisitor {
+            type Value = EmbeddingLine;
+
+            fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+                formatter.write_str("an embedding")
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, numbers: A) -> Result<Self::Value, A::Error> {
+                Vec::deserialize(SeqAccessDeserializer::new(numbers)).map(EmbeddingLine::F32)
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<Self::Value, A::Error> {
+                QuantizedLine::deserialize(MapAccessDeserializer::new(fields))
+                    .map(EmbeddingLine::Int8)
+            }
+        }
+
+        deserializer.deserialize_any(EmbeddingVisitor)
+    }
 }
 
 /// The hashes of all events of one actor. An empty string marks the actor as forked.
@@ -186,13 +222,11 @@ impl PatternLine {
                     embeddings.insert(digest, EmbeddingLine::F32(values.to_vec()));
                 }
                 Content::Embedding(Embedding::Int8 { scale, numbers }) => {
-                    embeddings.insert(
-                        digest,
-                        EmbeddingLine::Int8 {
-                            scale,
-                            int8: numbers,
-                        },
-                    );
+                    let line = QuantizedLine {
+                        scale,
+                        int8: numbers,
+                    };
+                    embeddings.insert(digest, EmbeddingLine::Int8(line));
                 }
             }
         }
@@ -224,7 +258,7 @@ impl PatternLine {
             .into_values()
             .map(|embedding| match embedding {
                 EmbeddingLine::F32(values) => Embedding::from_f32(values),
-                EmbeddingLine::Int8 { scale, int8 } => Embedding::from_int8(scale, int8),
+                EmbeddingLine::Int8(line) => Embedding::from_int8(line.scale, line.int8),
             });
         let embeddings = embeddings.map(|embedding| embedding.map(Content::Embedding));
         let texts = self.texts.into_values().map(|text| Ok(Content::Text(text)));

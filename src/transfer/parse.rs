@@ -19,7 +19,9 @@ use super::values::Values;
 use super::{Loaded, plain};
 use crate::model::codec::{entries_digest, key};
 use crate::model::merkle::Tree;
-use crate::model::{Actor, Digest, Dot, Hash4, Key, ReplicaId, SpaceName, Versions};
+use crate::model::{
+    Actor, Digest, Dot, Hash4, Key, Pattern, PatternId, ReplicaId, Snapshot, SpaceName, Versions,
+};
 use crate::replica::{Memory, Position, Replica, Stored};
 use crate::tombstone::space_of;
 use crate::writer::{Error, ErrorKind, Result};
@@ -74,6 +76,7 @@ fn incomplete(values: &Values<'_>, cause: &str) -> Error {
 }
 
 /// A dump that has been read and checked.
+#[derive(Clone)]
 pub struct Dump {
     /// The result to report. Its counts of changes are filled in by the load.
     pub loaded: Loaded,
@@ -156,13 +159,17 @@ impl Dump {
         self.from == SpaceName::private_settings().as_str()
     }
 
+    /// Older releases do not know that the space of the member list is internal, and dump it.
+    pub fn is_member_list(&self) -> bool {
+        self.loaded.space.is_membership_space()
+    }
+
     /// Whether this dump must not be loaded without `next`: the record of a feed needs its space,
     /// and a space its tombstones.
     fn is_continued_by(&self, next: &Self) -> bool {
-        match SpaceName::new(&self.from) {
-            Ok(name) => name.feed_target().is_some() || space_of(&name).as_str() == next.from,
-            Err(_) => false,
-        }
+        let is_of_feed =
+            matches!(SpaceName::new(&self.from), Ok(name) if name.feed_target().is_some());
+        is_of_feed || next.has_tombstones_of(self)
     }
 
     /// Reads the lines after the header and validates them against the last line. Returns whether
@@ -274,6 +281,45 @@ impl Dump {
         self.hashes
             .retain(|dot, _| trailer.hash.is_some() && is_included(dot));
         Ok(())
+    }
+
+    /// Changes the destination.
+    pub fn redirect(&mut self, space: SpaceName, spool: &Spool) -> Result<()> {
+        if self.loaded.space != space {
+            for (at, digest) in mem::take(&mut self.patterns).into_values() {
+                let stored: Stored = spool.get(at)?;
+                let key = key(space.as_str(), &stored.pattern);
+                self.patterns.insert(key, (at, digest));
+            }
+            self.loaded.space = space;
+        }
+        Ok(())
+    }
+
+    /// Whether this is the dump of the tombstones of `other`.
+    pub fn has_tombstones_of(&self, other: &Self) -> bool {
+        matches!(SpaceName::new(&other.from), Ok(name) if space_of(&name).as_str() == self.from)
+    }
+
+    /// Whether an engine has ever written to the space.
+    pub fn has_engine_writes(&self) -> bool {
+        self.versions.dots.keys().any(|actor| actor.is_engine())
+    }
+
+    /// Reads a pattern, if the dump has it.
+    pub fn pattern(&self, id: &PatternId, spool: &Spool) -> Result<Option<Pattern>> {
+        let found = self.patterns.get(&key(self.loaded.space.as_str(), id));
+        Ok(found.map(|(at, _)| spool.read_pattern(*at)).transpose()?)
+    }
+
+    /// Reads all patterns into memory.
+    pub fn snapshot(&self, spool: &Spool) -> Result<Snapshot> {
+        let mut patterns = BTreeMap::new();
+        for (at, _) in self.patterns.values() {
+            let pattern = spool.read_pattern(*at)?;
+            patterns.insert(pattern.id.clone(), Arc::new(pattern));
+        }
+        Ok(Arc::new(patterns))
     }
 
     /// Opens the dump as a replica. Also returns the keys of its patterns.

@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::model::codec::{content_digest, encode, read};
-use crate::model::{Content, Digest};
+use crate::model::{Content, Digest, Pattern};
 use crate::platform;
 use crate::replica::{Archive, Place, Position, State, Stored};
 
@@ -75,6 +75,7 @@ impl Spool {
         Ok(())
     }
 
+    /// Reads the value at a position that [`Spool::add`] has returned.
     pub fn get<T: DeserializeOwned>(&self, at: Position) -> io::Result<T> {
         let mut length = [0; PREFIX_BYTES];
         self.read_at(at, &mut length)?;
@@ -85,7 +86,10 @@ impl Spool {
 
     /// Reads the values at ascending positions. Holds all bytes between the first and the last in
     /// memory, which saves two system calls per value.
-    pub fn get_all<T: DeserializeOwned>(&self, positions: &[Position]) -> io::Result<Vec<T>> {
+    pub(super) fn get_all<T: DeserializeOwned>(
+        &self,
+        positions: &[Position],
+    ) -> io::Result<Vec<T>> {
         let (Some(&first), Some(&last)) = (positions.first(), positions.last()) else {
             return Ok(Vec::new());
         };
@@ -119,7 +123,7 @@ impl Spool {
 
     /// Appends a pattern with its digest. Embeddings and texts are stored as separate values,
     /// because not every reader needs them.
-    pub fn add_state(&mut self, state: State, digest: Digest) -> Position {
+    pub(super) fn add_state(&mut self, state: State, digest: Digest) -> Position {
         let State {
             pattern,
             entries,
@@ -144,7 +148,7 @@ impl Spool {
     }
 
     /// Reads a pattern that was added with [`Spool::add_state`].
-    pub fn state(&self, at: Position) -> io::Result<State> {
+    pub(super) fn state(&self, at: Position) -> io::Result<State> {
         let Stored {
             pattern,
             entries,
@@ -156,6 +160,15 @@ impl Spool {
             pattern,
             entries,
             contents: contents.collect::<io::Result<_>>()?,
+        })
+    }
+
+    /// Like [`Spool::state`], in the form that readers see.
+    pub(super) fn read_pattern(&self, at: Position) -> io::Result<Pattern> {
+        let stored: Stored = self.get(at)?;
+        Pattern::read(stored.pattern, stored.entries, |digest| {
+            let place = stored.contents.get(digest);
+            place.map(|place| self.get(place.record)).transpose()
         })
     }
 }

@@ -279,6 +279,30 @@ impl Writer {
         })
     }
 
+    /// Makes `states`, which the space has just merged, outlast the removals that have yet to
+    /// arrive: see [`SpaceReplica::reissue`].
+    pub fn reissue(&self, space: SpaceName, states: Arc<Vec<State>>) -> Result<()> {
+        // A peer's removals may have arrived since the merge.
+        self.bring_back(space.clone(), states.clone())?;
+
+        self.wait(OWN_COMMIT, move |writer| {
+            let mut actors = RestoreActors::of(&states);
+            writer.write_each(&space, states.iter(), |replica, state| {
+                replica.reissue(state, &mut actors)
+            })?;
+
+            // The tombstone of such a removal would hide what engines have written.
+            let nonce = random()?;
+            let automatic = states
+                .iter()
+                .filter(|state| state.entries.iter().any(|(dot, _)| dot.actor.is_engine()));
+            let updates = automatic.flat_map(|state| tombstone::restored(&state.pattern, nonce));
+            let updates = updates.map(|update| (update, 0)).collect();
+            writer.update_tombstones(&tombstone::space_of(&space), updates);
+            Ok(())
+        })
+    }
+
     /// Replaces the texts of a pattern, if it has any, with `texts` that conflict.
     pub fn set_texts(&self, space: SpaceName, id: PatternId, texts: Vec<Text>) -> Result<()> {
         let at = milliseconds(environment::now());

@@ -1,4 +1,4 @@
-//! Tests who a restore names as the author, and who can change what it has written.
+//! Tests what a restore brings back, who it names as the author, and who can change the result.
 
 use consilience::{Observation, Space, Store};
 
@@ -113,4 +113,132 @@ fn a_report_changes_a_restored_confidence_unless_that_was_manual() {
         report(0.75);
         assert_eq!(confidence(), Some(if is_manual { 0.5 } else { 0.75 }));
     }
+}
+
+fn backup(store: &Store) -> Vec<u8> {
+    let mut backup = Vec::new();
+    store.dump(&mut backup).unwrap();
+    backup
+}
+
+fn belief_ids(space: &Space) -> Vec<String> {
+    let beliefs = space.current_beliefs().unwrap();
+    let ids = beliefs.iter().map(|belief| belief.pattern.id.to_string());
+    ids.collect()
+}
+
+fn report(space: &Space, id: &str, episodes: &[&str]) {
+    let found = Observation::new(id).episodes(episodes).label(id);
+    let report = space.feed("engine").unwrap().report([found]).unwrap();
+    assert!(report.refused.is_empty());
+}
+
+#[test]
+fn a_restore_on_a_new_node_undoes_the_removals_of_its_peers_and_no_earlier_ones() {
+    let old = node();
+    report(&old, "reported", &["ep-1"]);
+    for id in ["manual", "removed"] {
+        old.cite(id, ["ep-2"]).unwrap();
+    }
+    let older = backup(old.store());
+    old.remove("removed").unwrap();
+    let newer = backup(old.store());
+    old.remove_all(["reported", "manual"]).unwrap();
+
+    let new = node();
+    new.store().restore(&mut &newer[..], None).unwrap();
+    load(new.store(), &older);
+    for (to, from) in [(&new, &old), (&old, &new)] {
+        load(to.store(), &backup(from.store()));
+        report(to, "reported", &["ep-1"]);
+        assert_eq!(belief_ids(to), ["manual", "reported"]);
+    }
+
+    // Only the belief of an engine disappears with its last episode.
+    let maintenance = new.store().maintenance();
+    maintenance.retract_episodes("default", ["ep-1"]).unwrap();
+    assert_eq!(belief_ids(&new), ["manual"]);
+}
+
+#[test]
+fn foreign_tombstones_delete_nothing() {
+    let source = node();
+    report(&source, "tea", &["ep-1"]);
+    source.remove("tea").unwrap();
+    let maintenance = source.store().maintenance();
+    maintenance.retract_episodes("default", ["ep-2"]).unwrap();
+    source.cite("rain", ["ep-3"]).unwrap();
+    let saved = backup(source.store());
+
+    // The last destination shares actors with the source, but has another name.
+    let renamed = source.store().space("renamed").unwrap();
+    let store = renamed.store();
+    store
+        .load(&mut &dump(&source)[..], Some("renamed"))
+        .unwrap();
+    for (space, is_restore) in [(node(), false), (node(), true), (renamed, true)] {
+        report(&space, "tea", &["ep-1", "ep-2"]);
+        let store = if is_restore {
+            Store::restore
+        } else {
+            Store::load
+        };
+        let loaded = store(space.store(), &mut &saved[..], Some(space.name())).unwrap();
+        assert!(loaded[0].has_skipped_tombstones);
+        assert_eq!(belief_ids(&space), ["rain", "tea"]);
+        assert_eq!(space.get("tea").unwrap().unwrap().episodes.len(), 2);
+    }
+}
+
+#[test]
+fn a_belief_whose_episodes_are_all_deleted_is_not_restored() {
+    let space = node();
+    report(&space, "gone", &["ep-1"]);
+    report(&space, "thinned", &["ep-1", "ep-2"]);
+    let saved = backup(space.store());
+    space.remove("thinned").unwrap();
+    let maintenance = space.store().maintenance();
+    maintenance.retract_episodes("default", ["ep-1"]).unwrap();
+
+    space.store().restore(&mut &saved[..], None).unwrap();
+    assert_eq!(belief_ids(&space), ["thinned"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_pattern_that_merges_have_grown_past_the_limit_is_restored() {
+    let [space, other] = [node(), node()];
+    for (node, first) in [(&space, 0), (&other, 33_000)] {
+        let episodes = (first..first + 33_000).map(|number| number.to_string());
+        node.cite("large", episodes).unwrap();
+    }
+    load(space.store(), &dump(&other));
+    let saved = dump(&space);
+    space.remove("large").unwrap();
+
+    for space in [space, node()] {
+        restore(&space, &saved);
+        assert_eq!(space.get("large").unwrap().unwrap().episodes.len(), 66_000);
+    }
+}
+
+#[test]
+fn a_number_that_rounds_differently_as_a_double_is_restored() {
+    let space = node();
+    let vector = [7.038_531e-26, -7.038_531e-26, -0.0, f32::MIN_POSITIVE / 2.0];
+    space
+        .observe(Observation::new("p").vector(&vector))
+        .unwrap();
+    let new = node();
+    restore(&new, &dump(&space));
+    assert_eq!(new.get("p").unwrap().unwrap().embedding.unwrap(), vector);
+}
+
+#[test]
+fn the_backup_of_a_store_without_spaces_loads_and_creates_none() {
+    let saved = backup(&Store::in_memory().unwrap());
+    let store = Store::in_memory().unwrap();
+    assert_eq!(store.load(&mut &saved[..], None), Ok(vec![]));
+    assert_eq!(store.restore(&mut &saved[..], None), Ok(vec![]));
+    assert!(store.spaces().unwrap().is_empty());
 }

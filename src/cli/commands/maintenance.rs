@@ -1,37 +1,33 @@
-//! Commands that operate on whole spaces and stores (`dump`, `load`, `root`, `verify`, `repair`
-//! and `compact`).
+//! Commands that operate on whole spaces and stores (`dump`, `root`, `verify`, `repair` and
+//! `compact`).
 
+pub mod load;
 mod overwrite;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead, BufWriter, Write};
+use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use consilience::platform::Visibility;
-use consilience::{Damage, ErrorKind, Loaded, Maintenance, Space, Store};
-use consilience_memory::backup::{self, Backup};
-use consilience_memory::inspect::Writers;
+use consilience::{Damage, ErrorKind, Maintenance, Space, Store};
+use consilience_memory::backup;
 use consilience_memory::semantic::preserving_embeddings;
-use consilience_memory::sharing::{self, Listed, SharedMemories, SharedMemory};
-use consilience_memory::support::files::{display_name, replace_with};
-use consilience_memory::support::text::{bytes, unknown_fields_warning};
+use consilience_memory::sharing::{self, Listed, SharedMemories};
+use consilience_memory::support::files::replace_with;
+use consilience_memory::support::text::bytes;
 use consilience_memory::support::time::date;
 use consilience_memory::{Following, ImportLedger, remotes, web};
-use itertools::Itertools;
 use serde_json::{Value, json};
 
-use self::overwrite::Differences;
-use crate::failure::{Code, Context, Failure, Result, ensure};
+use crate::failure::{Code, Context, Result, ensure};
 use crate::options::Cli;
-use crate::stores::selected::{self, command};
+use crate::stores::selected::command;
 use crate::stores::shared::covered;
-use crate::stores::source::{Source, open, open_or_create, report_other_spaces, space};
-use crate::stores::upload;
-use crate::ui::input;
+use crate::stores::source::{Source, open, report_other_spaces, space};
 use crate::ui::output::{Stdout, progress};
 use crate::ui::signals::explain_interruption;
-use crate::ui::terminal::{Streams, confirm, confirm_if_interactive, say};
+use crate::ui::terminal::say;
 
 pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Result<()> {
     let store = source.open(cli)?;
@@ -119,197 +115,6 @@ fn left_out_memories(store: &Store, arguments: &str, cli: &Cli) -> Result<Vec<(S
         )
     });
     Ok(entries.collect())
-}
-
-#[derive(clap::Args)]
-#[allow(clippy::struct_excessive_bools)] // Each is a flag.
-pub struct Load {
-    /// Files to load, or - for stdin. A file is applied only if it is entirely readable
-    #[arg(required = true, value_name = "FILE")]
-    files: Vec<PathBuf>,
-    /// Read the files as observations in JSON, CSV or TSV instead of dumps (see `help load`)
-    #[arg(long)]
-    as_observations: bool,
-    /// Restore patterns, episodes and pins that were removed after the dump was written, on all
-    /// nodes. Existing data is not replaced. To preview this, run `diff FILE STORE`
-    #[arg(long, conflicts_with = "as_observations")]
-    restore: bool,
-    /// With --restore, also give the patterns of one space their labels, texts, embeddings and
-    /// metadata from the dump, on all nodes. Later edits are lost. Shows the changes, and asks
-    #[arg(long, requires = "restore")]
-    overwrite: bool,
-    /// Do not ask for confirmation before overwriting, or before loading into a shared memory or
-    /// from another memory
-    #[arg(long)]
-    yes: bool,
-}
-
-impl Load {
-    /// Opens one of the files as JSON.
-    fn open(&self, path: &Path) -> Result<Box<dyn BufRead>> {
-        if self.as_observations {
-            input::open_observations(path)
-        } else {
-            input::open(path)
-        }
-    }
-}
-
-pub fn load(options: &Load, cli: &Cli) -> Result<()> {
-    for path in &options.files {
-        input::check(path)?;
-    }
-
-    let store = open_or_create(cli)?;
-    let checked = selected::as_shared(&store, cli)?
-        .map(|memory| review_upload(&store, &memory, options, cli))
-        .transpose()?;
-    let space = cli.space.as_deref();
-    let skips_authors = !options.as_observations && (options.restore || space.is_some());
-    let hint = "run the command again; loading a file twice is safe";
-    explain_interruption(hint.into(), None);
-
-    let mut rows = Vec::new();
-    let mut removed = 0;
-    let mut unknown = BTreeSet::new();
-    let mut edited = BTreeSet::new();
-    let result = options
-        .files
-        .iter()
-        .enumerate()
-        .try_for_each(|(index, path)| {
-            let name = display_name(path);
-            let input: Box<dyn BufRead> = match &checked {
-                Some(contents) => Box::new(contents[index].as_slice()),
-                None => options.open(path)?,
-            };
-            let loaded = load_file(&store, input, &name, options, cli).context(&name)?;
-            if let Some(contents) = checked.as_ref().filter(|_| skips_authors) {
-                sharing::restore_authors(&contents[index], &store).context(&name)?;
-            }
-            if loaded.is_empty() {
-                say!("{name}: the file is empty");
-            }
-            for mut loaded in loaded {
-                removed += loaded.removed;
-                unknown.append(&mut loaded.unknown_fields);
-                edited.append(&mut loaded.edited);
-                rows.push(json!({
-                    "file": name,
-                    "space": loaded.space,
-                    "patterns": loaded.patterns,
-                    "changed": loaded.changed,
-                    "removed": loaded.removed,
-                }));
-            }
-            Ok::<_, Failure>(())
-        });
-
-    // Files before a failed one have been stored, so report them before returning the error.
-    cli.rows("file space patterns changed", rows)?;
-    result?;
-
-    if removed > 0 {
-        let what = "patterns that were removed after the dump was written stay removed";
-        say!("{what}: {removed}. Use `load --restore` to restore them");
-    }
-    if let Some(warning) = unknown_fields_warning(&unknown) {
-        say!("{warning}");
-    }
-    if let Some(first) = edited.first() {
-        let why = "ignored manual edits in the dump, because only each pattern's events are read";
-        let hint = "To change patterns, use `observe` or `load --as-observations`";
-        say!(
-            "{why} (edited patterns: {}, including \"{first}\"). {hint}",
-            edited.len()
-        );
-    }
-    Ok(())
-}
-
-fn load_file(
-    store: &Store,
-    mut input: Box<dyn BufRead + '_>,
-    name: &str,
-    options: &Load,
-    cli: &Cli,
-) -> Result<Vec<Loaded>> {
-    let space = cli.space.as_deref();
-    if options.as_observations {
-        return Ok(store.load_observations(&mut input, space)?);
-    }
-
-    let backup = Backup::read(store, &mut input, space)?;
-    // The progress bar of the input would overwrite a question.
-    drop(input);
-    if let Some(warning) = backup.origin_warning() {
-        say!("warning: {name}: {warning}. `--memory NAME` selects the memory to load into");
-        let is_accepted =
-            options.yes || confirm_if_interactive("Load it anyway?", Streams::StdinAndStderr)?;
-        ensure(is_accepted, "the file was not loaded")?;
-    }
-
-    let mut differences = Differences::default();
-    if options.overwrite {
-        differences = Differences::review(backup.dumps(), &Writers::read(store)?, options.yes)?;
-    } else if options.restore {
-        differences = Differences::count(backup.dumps())?;
-    }
-    let report = backup.load(options.restore)?;
-    differences.finish(name)?;
-    if report.added_pins > 0 {
-        say!("{name}: restored pins: {}", report.added_pins);
-    }
-    if report.skipped_pins > 0 {
-        let count = report.skipped_pins;
-        let hint = "`load --restore` adds them, and anything else that was removed since";
-        say!("{name}: pins that are only in the dump: {count}. {hint}");
-    }
-    Ok(report.spaces)
-}
-
-/// Checks the files for secrets, asks the user to confirm their upload, and returns their content.
-fn review_upload(
-    store: &Store,
-    memory: &SharedMemory,
-    options: &Load,
-    cli: &Cli,
-) -> Result<Vec<Vec<u8>>> {
-    let contents = upload::read_checked(memory.space(), &options.files, |path| options.open(path))?;
-
-    let files = options
-        .files
-        .iter()
-        .map(|path| display_name(path))
-        .join(", ");
-    let name = selected::name(memory, cli);
-    say!("this uploads everything in {files} to all members of the shared memory \"{name}\"");
-    if !options.as_observations {
-        let mut spaces = BTreeSet::new();
-        for content in &contents {
-            // The load reports an invalid file, and uploads nothing of it.
-            if let Ok(dumps) = store.read_dumps(&mut content.as_slice(), cli.space.as_deref()) {
-                for (from, to, _) in dumps.spaces() {
-                    if !to.is_local() {
-                        spaces.insert(format!("\"{from}\""));
-                    } else if !to.is_internal() {
-                        say!("the local space \"{to}\" stays on this machine");
-                    }
-                }
-            }
-        }
-        if !spaces.is_empty() {
-            say!("spaces to upload: {}", spaces.iter().join(", "));
-        }
-        say!(
-            "a dump includes history, such as who wrote what and when, and can include deleted text"
-        );
-        if memory.space().is_empty()? {
-            say!("if you had pins in the former shared memory, pin its facts again");
-        }
-    }
-    ensure(options.yes || confirm("Upload?")?, "nothing was loaded")?;
-    Ok(contents)
 }
 
 pub fn root(source: &Source, cli: &Cli) -> Result<()> {

@@ -3,20 +3,20 @@
 //! Messages name the kind of a secret and where it is, and never repeat it.
 
 use std::fmt::Display;
-use std::io::{BufRead, Read};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use consilience::Space;
+use consilience::{Dumps, Space};
 use consilience_memory::support::files::display_name;
 use consilience_memory::support::text::bytes;
 use consilience_memory::{Content, refused_secret};
 use serde_json::{Deserializer, Value};
 
 use crate::failure::{Code, Context, Failure, Result, require};
-use crate::ui::input::BYTE_ORDER_MARK;
+use crate::ui::input::{BYTE_ORDER_MARK, open_observations};
 
-/// The most bytes that one `load` accepts for a shared memory. They are held in memory, so that
-/// what is loaded is what was checked, even from a pipe.
+/// The most bytes of observations that one `load` accepts for a shared memory. They are held in
+/// memory between the check and the load.
 const LOAD_MAX: u64 = 256_000_000;
 
 /// Fails if `space` refuses `contents` because of a secret. `what` names them in the message.
@@ -34,17 +34,31 @@ pub fn refuse_secrets<'a>(
     }
 }
 
-/// Returns the content of dumps or files of observations, as `open` decodes it. Fails if one is not
-/// JSON, if `space` refuses one, or if they are too large.
-pub fn read_checked(
-    space: &Space,
-    paths: &[PathBuf],
-    open: impl Fn(&Path) -> Result<Box<dyn BufRead>>,
-) -> Result<Vec<Vec<u8>>> {
+/// Fails if `dumps` would add a secret to the shared memory of `space`. The writes that the memory
+/// has accepted before pass, so that its own backup always loads.
+pub fn check_dumps(space: &Space, dumps: &Dumps<'_>) -> Result<()> {
+    let refuse = |what, content: Content<'_>| match refused_secret(space, [content])? {
+        Some(kind) => Err(Failure::from(format!(
+            "{what} appears to contain {kind}, which a shared memory refuses. Nothing was stored. \
+             If all members may read it, add --allow-secret"
+        ))),
+        None => Ok(()),
+    };
+
+    let existing = space.store().spaces()?;
+    for (_, to, _) in dumps.spaces().filter(|(_, to, _)| !existing.contains(to)) {
+        refuse("the name of a space", Content::Text(to.as_str()))?;
+    }
+    dumps.visit_new(|line| refuse("a current or removed pattern", Content::Record(line)))
+}
+
+/// Returns the content of files of observations, as JSON. Fails if one is invalid, if `space`
+/// refuses one, or if they are too large.
+pub fn read_observations(space: &Space, paths: &[PathBuf]) -> Result<Vec<Vec<u8>>> {
     let mut files = Vec::new();
     let mut remaining = LOAD_MAX;
     for path in paths {
-        let content = read(open(path)?, path, remaining)?;
+        let content = read(open_observations(path)?, path, remaining)?;
         check_records(space, &content).context(display_name(path))?;
         remaining -= content.len() as u64;
         files.push(content);
@@ -60,7 +74,7 @@ fn read(input: impl Read, path: &Path, limit: u64) -> Result<Vec<u8>> {
         .context(display_name(path))?;
 
     let max = bytes(LOAD_MAX);
-    let why = format!("at most {max} can be loaded into a shared memory at once");
+    let why = format!("at most {max} of observations can be loaded into a shared memory at once");
     require(content.len() as u64 <= limit, Code::Invalid, why)?;
     Ok(content)
 }

@@ -205,7 +205,7 @@ fn back_up_and_restore(runbook: &mut Runbook) {
     let backup = "backup.jsonl";
     fs::copy(first.home.path().join(backup), new.home.path().join(backup)).unwrap();
     runbook.run_all(2, &mut new);
-    assert_eq!(runbook.run(&mut new), "");
+    assert!(ok(&new.store(), &["ls"]).contains("rain"));
     runbook.run_all(3, &mut new);
     assert!(ok(&new.store(), &["status"]).contains("no patterns yet"));
 }

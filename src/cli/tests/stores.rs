@@ -15,6 +15,7 @@ mod formats;
 #[cfg(unix)]
 mod limits;
 pub mod processes;
+mod restores;
 #[cfg(target_os = "linux")]
 mod samples;
 #[cfg(target_os = "linux")]

@@ -4,7 +4,7 @@
 //! colleagues can write. Its id is a hash of the fact's memory and id. Its episodes are hashes of
 //! the texts that the user has accepted, which only matter for a fact in a shared memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use consilience::{Pattern, PatternId, Space, Store};
 use serde_json::json;
@@ -69,6 +69,16 @@ impl Pins {
             key,
             is_shared: shared.is_some(),
         })
+    }
+
+    /// Leaves out the pins of these facts of `space`.
+    pub(crate) fn remove(&mut self, space: &Space, facts: &BTreeSet<PatternId>) -> Result<()> {
+        let pins = self.of(space)?;
+        let ids: Vec<_> = facts.iter().map(|fact| pins.id(fact.as_str())).collect();
+        for id in ids {
+            self.0.remove(id.as_str());
+        }
+        Ok(())
     }
 
     pub(crate) fn is_empty(&self) -> bool {

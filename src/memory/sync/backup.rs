@@ -10,14 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, Write};
 
 use consilience::{
-    BackupWriter, Dumps, Loaded, NodeNames, Observation, PatternId, Space, SpaceName, Store,
-    Versions,
+    BackupWriter, Deletion, Dumps, Loaded, NodeNames, Observation, PatternId, Space, SpaceName,
+    Store, Versions,
 };
+use itertools::Itertools;
 
-use super::sharing::SharedMemories;
 pub use super::sharing::authors::missing_authors;
-use super::sharing::authors::{add_authors, add_settings, is_author};
+use super::sharing::authors::{add_authors, add_missing_authors, add_settings, is_author};
 use super::sharing::registry::personal_directory_of;
+use super::sharing::{Membership, SharedMemories};
 use crate::error::{ErrorKind, Result};
 use crate::facts::restore_pins;
 use crate::graph::pins::Pins;
@@ -54,6 +55,9 @@ pub fn write(store: &Store, output: &mut dyn Write) -> Result<Vec<String>> {
         }
         Err(error) => warnings.push(format!("the dump leaves out the pins and names: {error}")),
     }
+    if backup.is_empty() {
+        backup.add_placeholder()?;
+    }
     backup.finish()?;
     Ok(warnings)
 }
@@ -84,6 +88,7 @@ pub struct Backup<'a> {
     dumps: Dumps<'a>,
     is_one_space: bool,
     has_authors: bool,
+    authors: Membership,
     names: NodeNames,
     pins: Pins,
 }
@@ -102,22 +107,59 @@ pub struct Report {
 impl<'a> Backup<'a> {
     /// Reads a dump that is meant for `store`. `space` works as in [`Store::load`].
     pub fn read(store: &'a Store, input: &mut dyn BufRead, space: Option<&str>) -> Result<Self> {
-        let mut dumps = store.read_dumps(input, space)?;
+        let dumps = store.read_dumps(input, space)?;
         let settings = dumps.settings()?;
         let has_authors = settings.iter().any(is_author);
         let names = NodeNames::among(&settings);
-        let pins = Pins::among(settings);
-        if shared_id(store).is_none() {
-            dumps.skip_settings();
-        }
-        Ok(Self {
+        let authors = Membership::among(settings.clone(), None);
+        let mut backup = Self {
             store,
             dumps,
             is_one_space: space.is_some(),
             has_authors,
+            authors,
             names,
-            pins,
-        })
+            pins: Pins::among(settings),
+        };
+
+        if shared_id(store).is_none() {
+            backup.dumps.skip_settings();
+        } else if !backup.may_be_own() {
+            // The trash has texts that the user has deleted.
+            backup.dumps.skip_tombstones();
+        }
+        Ok(backup)
+    }
+
+    /// Whether this can be a backup of the shared memory that it is meant for, or of one that this
+    /// memory replaces.
+    fn may_be_own(&self) -> bool {
+        self.has_authors && self.names.0.is_empty() && self.origin_warning().is_none()
+    }
+
+    /// Returns the spaces that were dropped from the store, or erased after the backup.
+    #[doc(hidden)]
+    pub fn deleted_spaces(&self) -> Result<BTreeMap<SpaceName, Deletion>> {
+        Ok(self.dumps.deleted_spaces()?)
+    }
+
+    /// Whether the user has chosen the space to load, by its name or by a dump that has no other.
+    #[doc(hidden)]
+    pub fn is_of_one_space(&self) -> bool {
+        let destinations = self.dumps.spaces().map(|(_, to, _)| to);
+        destinations.filter(|to| !to.is_internal()).all_equal()
+    }
+
+    /// Leaves out a space, with its tombstones, the records of its feeds and its pins.
+    #[doc(hidden)]
+    pub fn skip_space(&mut self, name: &SpaceName) -> Result<()> {
+        if !self.pins.is_empty() {
+            let facts = self.dumps.ids(name)?;
+            self.pins
+                .remove(&Store::in_memory()?.space(name)?, &facts)?;
+        }
+        self.dumps.skip_space(name);
+        Ok(())
     }
 
     /// Returns the dumps of the spaces.
@@ -217,6 +259,9 @@ impl<'a> Backup<'a> {
             ..Report::default()
         };
         add_missing_names(self.store, self.names)?;
+        if self.has_authors && shared_id(self.store).is_some() {
+            add_missing_authors(&self.authors, self.store)?;
+        }
         if self.pins.is_empty() || self.store.cluster().shared_key()?.is_some() {
             return Ok(report);
         }
@@ -271,7 +316,11 @@ fn pins_to_add(
             pins.of(&Store::in_memory()?.space(from)?)?,
             pins.of(&space)?,
         );
-        for fact in space.inspect().ids()? {
+        // A fact keeps its pin in the trash.
+        let mut facts = BTreeSet::from_iter(space.inspect().ids()?);
+        let trash = space.trash().list()?;
+        facts.extend(trash.into_iter().map(|removed| removed.pattern.id));
+        for fact in facts {
             if let Some(pin) = pins.patterns().get(old.id(fact.as_str()).as_str()) {
                 selected.push((new.id(fact.as_str()), pin));
             }

@@ -95,6 +95,19 @@ impl Erasure {
         self.is_whole() && names.any(|name| self.keys.contains(&digest(name.as_bytes())))
     }
 
+    /// Whether this request is for all of `space`, and has events of `part` that are not in
+    /// `versions`. `part` is the space itself, or its tombstone space.
+    pub(crate) fn erases_after(
+        &self,
+        space: &SpaceName,
+        part: &SpaceName,
+        versions: &Versions,
+    ) -> bool {
+        let name = Self::space_digest(part);
+        let mut events = self.events.iter().filter(|(named, _)| *named == name);
+        self.covers_whole(space) && events.any(|(_, dot)| versions.get(&dot.actor) < dot.counter)
+    }
+
     /// Returns the keys of those requests that concern a space.
     pub fn keys_in(requests: &[Self], space: &SpaceName) -> BTreeSet<Key> {
         let name = Self::space_digest(space);

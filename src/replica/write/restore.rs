@@ -7,12 +7,15 @@
 //!
 //! Restored episodes and descriptions are manual writes, which no tombstone hides. An engine's
 //! opinion remains the engine's, so that its next report can replace it.
+//!
+//! A replica that has only just merged the backup is missing nothing, but has yet to receive the
+//! removals of its peers. It **reissues** the entries under new dots, which those removals spare.
 
 use std::collections::BTreeMap;
 use std::mem;
 
 use crate::model::codec::content_digest;
-use crate::model::{Actor, Dot, EPISODES_MAX, Entries, Entry, Event, Invalid, Planned, ReplicaId};
+use crate::model::{Actor, Dot, Entries, Entry, Event, Parts, Planned, ReplicaId};
 use crate::replica::error::Result;
 use crate::replica::state::Replica;
 use crate::replica::storage::{State, Storage};
@@ -48,26 +51,62 @@ impl RestoreActors {
 }
 
 impl<S: Storage + ?Sized> Replica<S> {
-    /// Restores the parts of a backed-up pattern that this replica is missing.
+    /// Restores the parts of a backed-up pattern that this replica is missing. Like a merge, this
+    /// can take the pattern past the limit on episodes.
     pub fn bring_back(&mut self, state: &State, actors: &mut RestoreActors) -> Result<Vec<Event>> {
         let entries = self.entries(&state.pattern)?;
-        let count = entries.episodes().union(&state.entries.episodes()).count();
-        if count > EPISODES_MAX {
-            return Err(Invalid::Episodes(count).into());
-        }
-
         let mut events = Vec::new();
         for (dot, part) in entries.entries_to_restore(&state.entries).iter() {
             let author = actors.author(dot, &state.entries);
-            let new_actor = || Some(Actor::restoring(author?, (self.random)()));
-            let actor = actors.new.entry(author).or_insert_with(new_actor);
-
-            mem::swap(&mut self.actor, actor);
-            let written = self.restore_entry(state, dot, part);
-            mem::swap(&mut self.actor, actor);
-            events.extend(written?);
+            let restore = |replica: &mut Self| replica.restore_entry(state, dot, part);
+            events.extend(self.write_for(author, actors, restore)?);
         }
         Ok(events)
+    }
+
+    /// Moves the entries that this replica shares with a backed-up pattern to new dots. Those of
+    /// engines stay automatic writes.
+    pub fn reissue(&mut self, state: &State, actors: &mut RestoreActors) -> Result<Vec<Event>> {
+        let id = &state.pattern;
+        let mut events = Vec::new();
+        let mut replaced = BTreeMap::new();
+        for (dot, entry) in self.entries(id)?.iter() {
+            if state.entries.get(dot).is_none() {
+                continue;
+            }
+            let mut planned = Planned {
+                writes: entry.clone(),
+                ..Planned::default()
+            };
+            self.attach_contents(id, &mut planned)?;
+            let write = |replica: &mut Self| replica.write_plan(id, planned, dot.actor.is_engine());
+            events.extend(self.write_for(actors.author(dot, &state.entries), actors, write)?);
+            replaced.insert(dot.clone(), Parts::All);
+        }
+
+        // Each removal of whole entries reads the whole pattern, so there is only one.
+        if !replaced.is_empty() {
+            let remove =
+                |replica: &mut Self| replica.write_plan(id, Planned::removing(replaced), false);
+            events.extend(self.write_for(None, actors, remove)?);
+        }
+        Ok(events)
+    }
+
+    /// Calls `write` with the new actor of `author` in place of this process's own.
+    fn write_for(
+        &mut self,
+        author: Option<ReplicaId>,
+        actors: &mut RestoreActors,
+        write: impl FnOnce(&mut Self) -> Result<Vec<Event>>,
+    ) -> Result<Vec<Event>> {
+        let new_actor = || Some(Actor::restoring(author?, (self.random)()));
+        let actor = actors.new.entry(author).or_insert_with(new_actor);
+
+        mem::swap(&mut self.actor, actor);
+        let written = write(self);
+        mem::swap(&mut self.actor, actor);
+        written
     }
 
     /// Writes `part` of the entry that has this dot in `state`.

@@ -285,3 +285,95 @@ fn a_load_into_a_new_shared_memory_says_that_its_pins_are_missing() {
             .contains("pin its facts again")
     );
 }
+
+#[test]
+fn a_shared_memory_loads_the_secrets_that_it_has_accepted_and_asks_for_others() {
+    let directory = Directory::with_team();
+    directory.ok("a --memory team remember password=Ab3xAb3x99 --about Printer --allow-secret");
+    directory.ok("a --memory team dump --all -o all");
+    directory.ok("a --memory team remove --about Printer --yes");
+    directory.ok("a --memory team dump --all -o trashed");
+    for line in ["trashed", "trashed --restore", "all --restore"] {
+        directory.ok(&format!("a --memory team load --yes {line}"));
+    }
+    assert!(directory.ok("a --memory team ls").contains("Ab3x"));
+
+    directory.ok("b share team --as anna");
+    let load = "b --memory team load --yes --restore trashed";
+    let [_, said] = directory.run(1, load);
+    assert!(said.contains("--allow-secret") && !said.contains("Ab3x"));
+    directory.ok(&format!("{load} --allow-secret"));
+    assert!(directory.ok("b --memory team removed").contains("Ab3x"));
+}
+
+#[test]
+fn neither_flag_of_load_puts_personal_trash_into_a_shared_memory() {
+    let directory = Directory::new();
+    directory.ok("a remember asthma --about Anna");
+    directory.ok("a remove --about Anna --yes");
+    directory.ok("a dump --all -o all");
+
+    // The memory is empty at first, and then shares actors with the backup.
+    directory.ok("b share team --as anna");
+    for flag in ["--space default", "--space default", "--restore"] {
+        let said = directory.ok(&format!("b --memory team load --yes all {flag}"));
+        assert!(said.contains("the trash"), "{said}");
+        assert!(
+            !directory
+                .ok("b --memory team dump --all")
+                .contains("asthma")
+        );
+    }
+}
+
+#[test]
+fn a_backup_of_several_spaces_skips_those_that_were_erased_or_dropped() {
+    let directory = Directory::new();
+    for space in ["kept", "moved", "reused"] {
+        directory.ok(&format!("a --space {space} cite rain ep-1"));
+    }
+    directory.ok("a --space reused erase --all --yes");
+    directory.ok("a --space reused cite snow ep-2");
+    directory.ok("a dump --all -o all");
+    directory.ok("a --space default erase --all --yes");
+    directory.ok("a placement drop moved --force --yes");
+    directory.ok("a --space kept remove rain");
+    directory.ok("a --space reused remove snow");
+
+    for flag in ["", " --restore"] {
+        let said = directory.ok(&format!("a load all{flag}"));
+        assert!(said.contains("\"default\", which was erased"), "{said}");
+        assert!(said.contains("\"moved\", which was dropped"), "{said}");
+        assert!(!said.contains("pins"), "{said}");
+    }
+    directory.ok("a --space kept get rain");
+    directory.ok("a --space reused get snow");
+    assert!(!directory.ok("a dump --all").contains("tea"));
+
+    let said = directory.ok("a load all --restore --space default");
+    assert!(said.contains("has been erased"), "{said}");
+    assert_eq!(directory.pinned("a", "default"), ["tea"]);
+}
+
+#[test]
+fn a_store_that_has_lost_its_log_does_not_replace_its_backup() {
+    let directory = Directory::new();
+    directory.ok("a dump --all -o all");
+    let before = fs::read(directory.path("all")).unwrap();
+    fs::remove_file(directory.path("a/log/00000000000000000000.log")).unwrap();
+    fs::remove_dir_all(directory.path("a/index")).unwrap();
+
+    assert!(directory.run(1, "a dump --all -o all")[1].contains("missing"));
+    assert_eq!(fs::read(directory.path("all")).unwrap(), before);
+}
+
+#[test]
+fn status_names_the_stray_files_of_a_shared_memory() {
+    let directory = Directory::with_team();
+    let strays = directory.team().join("log.stray");
+    fs::create_dir(&strays).unwrap();
+    fs::write(strays.join("old.log"), "records").unwrap();
+    for line in ["a status", "a --memory team status"] {
+        assert_eq!(directory.ok(line).matches("old.log").count(), 1, "{line}");
+    }
+}

@@ -54,7 +54,15 @@ pub fn is_author(setting: &Pattern) -> bool {
 /// Adds the names of the authors in `dump` to `store`. [`Store::restore`] skips them, and so does a
 /// load of one space.
 pub fn restore_authors(mut dump: &[u8], store: &Store) -> Result<()> {
-    let missing = missing_authors(&Store::from_dump(&mut dump)?, store)?;
+    add_missing_authors(
+        &Membership::read(&Store::from_dump(&mut dump)?, None)?,
+        store,
+    )
+}
+
+/// Adds those authors of `dumped` that `store` does not know.
+pub fn add_missing_authors(dumped: &Membership, store: &Store) -> Result<()> {
+    let missing = unknown_authors(dumped, store)?;
     store
         .cluster()
         .settings()?
@@ -64,7 +72,11 @@ pub fn restore_authors(mut dump: &[u8], store: &Store) -> Result<()> {
 
 /// Returns the names, by replica, that [`restore_authors`] would add to `store`.
 pub fn missing_authors(dump: &Store, store: &Store) -> Result<BTreeMap<String, String>> {
-    let mut missing = Membership::read(dump, None)?.owners().clone();
+    unknown_authors(&Membership::read(dump, None)?, store)
+}
+
+fn unknown_authors(dumped: &Membership, store: &Store) -> Result<BTreeMap<String, String>> {
+    let mut missing = dumped.owners().clone();
     if !missing.is_empty() {
         let known = Membership::read(store, None)?;
         missing.retain(|replica, _| !known.owners().contains_key(replica));

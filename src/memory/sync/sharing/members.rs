@@ -80,11 +80,17 @@ impl Membership {
             return Ok(Self::default());
         };
 
+        let records = space.iter().take(RECORDS_MAX).try_collect()?;
+        Ok(Self::among(records, user))
+    }
+
+    /// Like [`Membership::read`], from the patterns of a settings space.
+    pub(crate) fn among(mut records: Vec<Pattern>, user: Option<&str>) -> Self {
         let mut membership = Self::default();
         let mut machines = Vec::new();
         let mut writers = BTreeMap::new();
         let mut removed = BTreeSet::new();
-        let mut records: Vec<Pattern> = space.iter().take(RECORDS_MAX).try_collect()?;
+        records.truncate(RECORDS_MAX);
         // Oldest first, so that the latest name of a person and record of a machine win.
         records.sort_by_key(Pattern::last_observed);
         for pattern in &records {
@@ -132,7 +138,7 @@ impl Membership {
         }
         membership.members = members.into_values().collect();
         membership.members.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(membership)
+        membership
     }
 
     /// Returns all members by name, including removed ones.

@@ -1,0 +1,269 @@
+//! The `load` command.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use consilience::{Deletion, Loaded, Store};
+use consilience_memory::backup::Backup;
+use consilience_memory::inspect::Writers;
+use consilience_memory::sharing::SharedMemory;
+use consilience_memory::support::files::display_name;
+use consilience_memory::support::text::unknown_fields_warning;
+use itertools::Itertools;
+use serde_json::json;
+
+use super::overwrite::Differences;
+use crate::failure::{Context, Failure, Result, ensure};
+use crate::options::Cli;
+use crate::stores::source::open_or_create;
+use crate::stores::{selected, upload};
+use crate::ui::input;
+use crate::ui::signals::explain_interruption;
+use crate::ui::terminal::{Streams, confirm, confirm_if_interactive, say};
+
+#[derive(clap::Args)]
+#[allow(clippy::struct_excessive_bools)] // Each is a flag.
+pub struct Load {
+    /// Files to load, or - for stdin. A file is applied only if it is entirely readable
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// Read the files as observations in JSON, CSV or TSV instead of dumps (see `help load`)
+    #[arg(long)]
+    as_observations: bool,
+    /// Restore patterns, episodes and pins that were removed after the dump was written, on all
+    /// nodes. Existing data is not replaced. Also recovers a lost store. To preview this, run
+    /// `diff FILE STORE`
+    #[arg(long, conflicts_with = "as_observations")]
+    restore: bool,
+    /// With --restore, also give the patterns of one space their labels, texts, embeddings and
+    /// metadata from the dump, on all nodes. Later edits are lost. Shows the changes, and asks
+    #[arg(long, requires = "restore")]
+    overwrite: bool,
+    /// Load a dump into a shared memory even if it appears to contain a secret that is new there
+    #[arg(long, conflicts_with = "as_observations")]
+    allow_secret: bool,
+    /// Do not ask for confirmation before overwriting, or before loading into a shared memory or
+    /// from another memory
+    #[arg(long)]
+    yes: bool,
+}
+
+/// A file that has been read, so that what is loaded is what was checked, even from a pipe.
+enum Checked<'a> {
+    Observations(Vec<u8>),
+    Backup(Box<Backup<'a>>),
+}
+
+pub fn load(options: &Load, cli: &Cli) -> Result<()> {
+    for path in &options.files {
+        input::check(path)?;
+    }
+
+    let store = open_or_create(cli)?;
+    let mut checked = match selected::as_shared(&store, cli)? {
+        Some(memory) => review_upload(&store, &memory, options, cli)?.into_iter(),
+        None => Vec::new().into_iter(),
+    };
+    let hint = "run the command again; loading a file twice is safe";
+    explain_interruption(hint.into(), None);
+
+    let mut rows = Vec::new();
+    let mut removed = 0;
+    let mut unknown = BTreeSet::new();
+    let mut edited = BTreeSet::new();
+    let result = options.files.iter().try_for_each(|path| {
+        let name = display_name(path);
+        let space = cli.space.as_deref();
+        let loaded = match checked.next() {
+            Some(Checked::Observations(content)) => store
+                .load_observations(&mut content.as_slice(), space)
+                .context(&name)?,
+            None if options.as_observations => store
+                .load_observations(&mut input::open_observations(path)?, space)
+                .context(&name)?,
+            Some(Checked::Backup(backup)) => {
+                load_backup(&store, *backup, &name, options).context(&name)?
+            }
+            None => {
+                let backup = read_backup(&store, path, cli)?;
+                load_backup(&store, backup, &name, options).context(&name)?
+            }
+        };
+
+        if loaded.is_empty() && options.as_observations {
+            say!("{name}: the file is empty");
+        } else if loaded.is_empty() {
+            say!("{name}: there is no space to load");
+        }
+        for mut loaded in loaded {
+            removed += loaded.removed;
+            unknown.append(&mut loaded.unknown_fields);
+            edited.append(&mut loaded.edited);
+            rows.push(json!({
+                "file": name,
+                "space": loaded.space,
+                "patterns": loaded.patterns,
+                "changed": loaded.changed,
+                "removed": loaded.removed,
+            }));
+        }
+        Ok::<_, Failure>(())
+    });
+
+    // Files before a failed one have been stored, so report them before returning the error.
+    cli.rows("file space patterns changed", rows)?;
+    result?;
+
+    if removed > 0 {
+        let what = "patterns that were removed after the dump was written stay removed";
+        say!("{what}: {removed}. Use `load --restore` to restore them");
+    }
+    if let Some(warning) = unknown_fields_warning(&unknown) {
+        say!("{warning}");
+    }
+    if let Some(first) = edited.first() {
+        let why = "ignored manual edits in the dump, because only each pattern's events are read";
+        let hint = "To change patterns, use `observe` or `load --as-observations`";
+        say!(
+            "{why} (edited patterns: {}, including \"{first}\"). {hint}",
+            edited.len()
+        );
+    }
+    Ok(())
+}
+
+/// Reads a dump. Of several spaces, it leaves out those that were erased or dropped since.
+fn read_backup<'a>(store: &'a Store, path: &Path, cli: &Cli) -> Result<Backup<'a>> {
+    let name = display_name(path);
+    let backup = Backup::read(store, &mut input::open(path)?, cli.space.as_deref());
+    let mut backup = backup.context(&name)?;
+
+    let is_chosen = backup.is_of_one_space();
+    for (space, deletion) in backup.deleted_spaces().context(&name)? {
+        let (what, hint) = match deletion {
+            Deletion::Erased if is_chosen => {
+                say!(
+                    "warning: {name}: the space \"{space}\" has been erased, and this dump can \
+                     bring the erased data back"
+                );
+                continue;
+            }
+            Deletion::Erased => (
+                "erased after this dump",
+                "To load it anyway, name it with --space",
+            ),
+            // The load fails, and says why.
+            Deletion::Dropped if is_chosen => continue,
+            Deletion::Dropped => (
+                "dropped from this node",
+                "Load it on a node that has it, with --space",
+            ),
+        };
+        say!("{name}: skipped the space \"{space}\", which was {what}. {hint}");
+        backup.skip_space(&space).context(&name)?;
+    }
+    Ok(backup)
+}
+
+fn load_backup(
+    store: &Store,
+    backup: Backup<'_>,
+    name: &str,
+    options: &Load,
+) -> Result<Vec<Loaded>> {
+    if let Some(warning) = backup.origin_warning() {
+        say!("warning: {name}: {warning}. `--memory NAME` selects the memory to load into");
+        let is_accepted =
+            options.yes || confirm_if_interactive("Load it anyway?", Streams::StdinAndStderr)?;
+        ensure(is_accepted, "the file was not loaded")?;
+    }
+
+    let mut differences = Differences::default();
+    if options.overwrite {
+        differences = Differences::review(backup.dumps(), &Writers::read(store)?, options.yes)?;
+    } else if options.restore {
+        differences = Differences::count(backup.dumps())?;
+    }
+    let report = backup.load(options.restore)?;
+    differences.finish(name)?;
+    if report.added_pins > 0 {
+        say!("{name}: restored pins: {}", report.added_pins);
+    }
+    if report.skipped_pins > 0 {
+        let count = report.skipped_pins;
+        let hint = "`load --restore` adds them, and anything else that was removed since";
+        say!("{name}: pins that are only in the dump: {count}. {hint}");
+    }
+    for Loaded { space, .. } in report
+        .spaces
+        .iter()
+        .filter(|each| each.has_skipped_tombstones)
+    {
+        say!(
+            "warning: {name}: the trash and the other records of deletions were not loaded into \
+             \"{space}\", because they come from an unrelated space. Engines and imports can add \
+             deleted data again"
+        );
+    }
+    Ok(report.spaces)
+}
+
+/// Reads the files, checks them for secrets, and asks the user to confirm their upload.
+fn review_upload<'a>(
+    store: &'a Store,
+    memory: &SharedMemory,
+    options: &Load,
+    cli: &Cli,
+) -> Result<Vec<Checked<'a>>> {
+    let mut checked = Vec::new();
+    if options.as_observations {
+        let contents = upload::read_observations(memory.space(), &options.files)?;
+        checked.extend(contents.into_iter().map(Checked::Observations));
+    } else {
+        for path in &options.files {
+            let backup = read_backup(store, path, cli)?;
+            if !options.allow_secret {
+                upload::check_dumps(memory.space(), backup.dumps()).context(display_name(path))?;
+            }
+            checked.push(Checked::Backup(Box::new(backup)));
+        }
+    }
+
+    let files = options
+        .files
+        .iter()
+        .map(|path| display_name(path))
+        .join(", ");
+    let name = selected::name(memory, cli);
+    say!("this uploads everything in {files} to all members of the shared memory \"{name}\"");
+    if !options.as_observations {
+        list_uploaded_spaces(&checked);
+        say!(
+            "a dump includes history, such as who wrote what and when, and can include deleted text"
+        );
+        if memory.space().is_empty()? {
+            say!("if you had pins in the former shared memory, pin its facts again");
+        }
+    }
+    ensure(options.yes || confirm("Upload?")?, "nothing was loaded")?;
+    Ok(checked)
+}
+
+fn list_uploaded_spaces(files: &[Checked<'_>]) {
+    let mut spaces = BTreeSet::new();
+    for file in files {
+        let Checked::Backup(backup) = file else {
+            continue;
+        };
+        for (from, to, _) in backup.dumps().spaces() {
+            if !to.is_local() {
+                spaces.insert(format!("\"{from}\""));
+            } else if !to.is_internal() {
+                say!("the local space \"{to}\" stays on this machine");
+            }
+        }
+    }
+    if !spaces.is_empty() {
+        say!("spaces to upload: {}", spaces.iter().join(", "));
+    }
+}

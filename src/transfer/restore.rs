@@ -1,0 +1,266 @@
+//! Restores the dump of one space.
+//!
+//! A restore undoes the removals since the dump, so it writes new events: see
+//! `replica/write/restore.rs`. Those are manual writes, which end tombstones. It therefore leaves
+//! out what the dump's own tombstones hide, and what derives from deleted episodes.
+//!
+//! An empty space is **recovered** instead: it merges the dump, and then reissues its entries. The
+//! merge keeps out what was removed before the dump, even if an older dump or a stale peer has it.
+
+use std::collections::BTreeSet;
+use std::mem;
+use std::sync::Arc;
+
+use super::Loaded;
+use super::load::pull_all;
+use super::parse::Dump;
+use super::spool::Spool;
+use crate::beliefs::BeliefCache;
+use crate::deletion::find_continuations;
+use crate::model::codec::{content_digest, encode};
+use crate::model::{Content, DescriptionParts, Entries, Pattern, PatternId, Snapshot};
+use crate::process::Call;
+use crate::replica::{Position, State};
+use crate::store::Space;
+use crate::tombstone::{Erased, Threshold, Tombstone, retraction_updates};
+use crate::writer::{Error, ErrorKind, Result};
+
+/// States are restored in batches of about this many bytes.
+const BATCH_BYTES: usize = 4 * 1024 * 1024;
+
+/// The part of a dump that a restore may write to a space.
+pub struct Restorable<'a> {
+    space: &'a Space,
+    dump: &'a Dump,
+    tombstones: Option<&'a Dump>,
+    spool: &'a Arc<Spool>,
+    /// The dumped patterns and what their tombstones hide, unless they cannot hide anything.
+    beliefs: Option<(Snapshot, BeliefCache)>,
+    /// The deleted episodes of the destination.
+    erased: Arc<Erased>,
+}
+
+impl<'a> Restorable<'a> {
+    pub fn new(
+        space: &'a Space,
+        dump: &'a Dump,
+        tombstones: Option<&'a Dump>,
+        spool: &'a Arc<Spool>,
+    ) -> Result<Self> {
+        let mut beliefs = None;
+        if let Some(tombstones) = tombstones.filter(|_| dump.has_engine_writes()) {
+            let mut patterns = dump.snapshot(spool)?;
+            let tombstones = tombstones.snapshot(spool)?;
+            let mut cache = BeliefCache::new(&patterns, Threshold::of_space(Some(&tombstones)));
+            cache.update(&mut patterns, Some(tombstones));
+            beliefs = Some((patterns, cache));
+        }
+
+        Ok(Self {
+            space,
+            dump,
+            tombstones,
+            spool,
+            beliefs,
+            erased: space.tombstone_index()?.erased().clone(),
+        })
+    }
+
+    /// Returns what may be restored of the dumped pattern at this position of the spool.
+    pub fn pattern(&self, at: Position) -> Result<Option<Pattern>> {
+        let mut pattern = self.spool.read_pattern(at)?;
+        if let Some((patterns, cache)) = &self.beliefs {
+            match cache.filter.get(patterns, &pattern.id) {
+                // A manual opinion is all that readers can see of a suppressed pattern.
+                Some(shown) if has_content(shown) || !has_content(&pattern) => {
+                    pattern = Pattern::clone(shown);
+                }
+                _ => return Ok(None),
+            }
+        }
+
+        self.erased.redact(&mut pattern, false);
+        if self.erased.is_baseless(&pattern) && !self.is_continued(&pattern.id)? {
+            return Ok(None);
+        }
+        Ok(Some(pattern))
+    }
+
+    /// Whether a continuation has episodes left. Only the first part has the description.
+    fn is_continued(&self, id: &PatternId) -> Result<bool> {
+        let has_episodes = |id: &PatternId| -> Result<bool> {
+            let Some(part) = self.dump.pattern(id, self.spool)? else {
+                return Ok(false);
+            };
+            Ok(part.any_episode(|episode| !self.erased.is_deleted(episode)))
+        };
+        Ok(!find_continuations(std::slice::from_ref(id), has_episodes)?.is_empty())
+    }
+
+    /// Whether a pattern has returned against a tombstone that is still active, and has lost
+    /// nothing since. Restoring it would only end that tombstone.
+    fn keeps_tombstone(&self, pattern: &Pattern) -> Result<bool> {
+        let Some(tombstones) = self.tombstones else {
+            return Ok(false);
+        };
+        let dumped = tombstones.pattern(&pattern.id, self.spool)?;
+        let dumped = dumped.as_ref().map(Tombstone::read).unwrap_or_default();
+        if !dumped.is_active() {
+            return Ok(false);
+        }
+
+        let read = || {
+            Ok((
+                self.space.get(&pattern.id)?,
+                self.space.tombstone(pattern.id.as_str())?,
+            ))
+        };
+        match read() {
+            Ok((Some(stored), Some(tombstone))) => Ok(pattern.episodes.is_subset(&stored.episodes)
+                && Tombstone::read(&tombstone).removed_at == dumped.removed_at),
+            Err::<_, Error>(error) if error.kind() != ErrorKind::Damaged => Err(error),
+            _ => Ok(false),
+        }
+    }
+
+    /// A manual write to a pattern that has returned after a removal ends the tombstone. This keeps
+    /// engines from then adding the episodes that were removed before the dump.
+    fn retract_old_evidence(&self) -> Result<()> {
+        let (Some((patterns, cache)), Some(tombstones)) = (&self.beliefs, self.tombstones) else {
+            return Ok(());
+        };
+        let ids = patterns.keys();
+        let ids: BTreeSet<_> = ids
+            .flat_map(|id| cache.filter.returned_against(id))
+            .collect();
+        for id in ids {
+            let Some(tombstone) = tombstones.pattern(id, self.spool)? else {
+                continue;
+            };
+            let mut old = Tombstone::read(&tombstone).removed;
+            for shown in patterns
+                .keys()
+                .filter_map(|id| cache.filter.get(patterns, id))
+            {
+                old.retain(|episode| !shown.episodes.contains(episode));
+            }
+
+            for update in retraction_updates(id, &old) {
+                match self.space.tombstone_space().change(update) {
+                    // The tombstone is full.
+                    Err(error) if error.kind() == ErrorKind::Invalid => break,
+                    result => result.map(drop)?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Calls `write` with the restorable states, in batches.
+    fn for_each_batch(&self, mut write: impl FnMut(Arc<Vec<State>>) -> Result<()>) -> Result<()> {
+        let mut batch = Vec::new();
+        let mut size = 0;
+        for (at, _) in self.dump.patterns.values() {
+            let Some(pattern) = self.pattern(*at)? else {
+                continue;
+            };
+            if self.keeps_tombstone(&pattern)? {
+                continue;
+            }
+
+            let state = restrict(self.spool.state(*at)?, &pattern);
+            size += encode(&state).len();
+            batch.push(state);
+            if size > BATCH_BYTES {
+                size = 0;
+                write(Arc::new(mem::take(&mut batch)))?;
+            }
+        }
+        if batch.is_empty() {
+            return Ok(());
+        }
+        write(Arc::new(batch))
+    }
+
+    /// Writes what the space is missing. `has_tombstones` says whether it has those of the dump.
+    pub fn restore(&self, has_tombstones: bool) -> Result<Loaded> {
+        let space = self.space;
+        let mut loaded = self.dump.loaded.clone();
+        let readable = space.digests()?.len();
+        if readable < space.len()? {
+            // Recover lost patterns first. They are corrupted rather than removed, so a regular
+            // merge repairs them without new writes.
+            let (_, patterns, mut replica) = self.dump.clone().open(self.spool)?;
+            let after = pull_all(space, &mut replica, &patterns, readable)?;
+            loaded.changed = after.len().saturating_sub(readable);
+        }
+
+        if has_tombstones {
+            self.retract_old_evidence()?;
+        }
+        self.for_each_batch(|states| {
+            loaded.changed += space.call(|space| Call::restore(space, states))?;
+            Ok(())
+        })?;
+        Ok(loaded)
+    }
+
+    /// Whether the space has no events, and the process that has the store open can recover it.
+    pub fn can_recover(&self) -> Result<bool> {
+        if !self.space.replication().versions()?.0.is_empty() {
+            return Ok(false);
+        }
+        match self
+            .space
+            .call(|space| Call::reissue(space, Arc::default()))
+        {
+            Err(error) if error.is_unsupported() => Ok(false),
+            result => result.map(|()| true),
+        }
+    }
+
+    /// Fills an empty space. The writes of engines stay theirs.
+    pub fn recover(&self) -> Result<Loaded> {
+        let space = self.space;
+        let loaded = space.store.merge(self.dump.clone(), self.spool)?;
+        // No peer can have removed anything from a local space.
+        if !space.name.is_local() {
+            self.for_each_batch(|states| space.call(|space| Call::reissue(space, states)))?;
+        }
+        Ok(Loaded {
+            removed: 0,
+            ..loaded
+        })
+    }
+}
+
+/// Whether a pattern has more than opinions.
+fn has_content(pattern: &Pattern) -> bool {
+    !pattern.episodes.is_empty()
+        || pattern.label.is_some()
+        || pattern.embedding.is_some()
+        || pattern.text.is_some()
+        || pattern.metadata.is_some()
+}
+
+/// Removes the episodes and the texts that `shown` does not have.
+fn restrict(mut state: State, shown: &Pattern) -> State {
+    let digest = |text: &_| content_digest(&shown.id, &Content::Text(Clone::clone(text)));
+    let texts: Vec<_> = shown.texts().map(digest).collect();
+
+    let mut entries = Entries::default();
+    for (dot, entry) in state.entries.iter() {
+        let mut entry = entry.clone();
+        entry.episodes.retain(|id| shown.episodes.contains(id));
+        if let Some(description) = &entry.description
+            && matches!(description.text, Some(text) if !texts.contains(&text))
+        {
+            let rest = description.only(DescriptionParts::TEXT.complement());
+            entry.description = rest.map(Box::new);
+        }
+        entries.insert(dot.clone(), entry);
+    }
+    state.entries = entries;
+    state.drop_unreferenced_contents();
+    state
+}

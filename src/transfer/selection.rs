@@ -1,0 +1,456 @@
+//! Decides which dumps of an input are stored, and how.
+//!
+//! A space and its tombstones are one unit: without them, the trash is lost, and engines and
+//! imports add deleted data again. But the tombstones of another space could delete the data of
+//! the destination. A restore, and a load of one space, therefore merge them only if the
+//! destination is empty or is a replica of the dumped space. A load of everything is a sync.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, BufRead};
+use std::mem;
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use super::Loaded;
+use super::lines::PatternLine;
+use super::parse::{Dump, read_all};
+use super::restore::Restorable;
+use super::spool::Spool;
+use crate::model::codec::key;
+use crate::model::{EpisodeId, Pattern, PatternId, SpaceName, Versions};
+use crate::process::Call;
+use crate::replica::Stored;
+use crate::replica::erasure::Erasure;
+use crate::store::{self, Space, Store};
+use crate::tombstone::{BY_MEANING, ErasedHeader, Threshold, space_of};
+use crate::writer::{Error, ErrorKind, Result};
+
+impl Store {
+    /// Merges dumps into their spaces.
+    ///
+    /// If `space` is given, only its dump is loaded. A dump of a single space can also be loaded
+    /// into a space with a different name. Nothing is stored unless the entire input is valid.
+    /// Loading is idempotent, and the order of dumps does not matter.
+    ///
+    /// With `space`, the tombstones in the input are merged only if the destination has no events,
+    /// or is a replica of the dumped space: see [`Loaded::has_skipped_tombstones`].
+    ///
+    /// Until the input has been validated, the patterns are spooled to a temporary file in the
+    /// store's directory, or to memory if the disk is full. The file needs about as much disk space
+    /// as the patterns will take in the store. The operating system deletes it, even after a crash.
+    ///
+    /// Anything removed after the dump was written stays removed; see [`Store::restore`].
+    pub fn load(&self, input: &mut dyn BufRead, space: Option<&str>) -> Result<Vec<Loaded>> {
+        self.read_dumps(input, space)?.load()
+    }
+
+    /// Restores the patterns, episodes and other values that were removed or erased after the dumps
+    /// were written, and the belief threshold of each space that has none. Deleted episodes do not
+    /// return, and neither does anything that the tombstones in the input hide.
+    ///
+    /// Existing data is never replaced, and opinions keep their author and time. An engine can
+    /// update its restored opinion. Restored data replicates to other nodes as new writes.
+    /// `space` works as in [`Store::load`], and so do the tombstones, even without `space`.
+    ///
+    /// To find what the tombstones hide, this reads the patterns of one space at a time into
+    /// memory, if an engine has written to that space.
+    pub fn restore(&self, input: &mut dyn BufRead, space: Option<&str>) -> Result<Vec<Loaded>> {
+        self.read_dumps(input, space)?.restore()
+    }
+
+    /// Performs the first step of [`Store::load`] and [`Store::restore`], which stores nothing.
+    #[doc(hidden)]
+    pub fn read_dumps(&self, input: &mut dyn BufRead, space: Option<&str>) -> Result<Dumps<'_>> {
+        let mut spool = self.spool();
+        let mut dumps = read_all(input, space, &mut spool)?;
+        let from = space.map(|name| source_of(name, &dumps)).transpose()?;
+
+        let is_selected = |dump: &mut Dump| match &from {
+            Some(from) => dump.from == *from,
+            None => !dump.loaded.space.is_hidden(),
+        };
+        let selected: Vec<Dump> = dumps.extract_if(.., is_selected).collect();
+        let mut units = Vec::new();
+        for dump in selected {
+            let position = dumps.iter().position(|each| each.has_tombstones_of(&dump));
+            let mut tombstones = position.map(|position| dumps.remove(position));
+            if let Some(tombstones) = &mut tombstones {
+                tombstones.redirect(space_of(&dump.loaded.space), &spool)?;
+            }
+            units.push(Unit { dump, tombstones });
+        }
+
+        Ok(Dumps {
+            store: self,
+            units,
+            others: dumps,
+            spool: Arc::new(spool),
+            is_one_space: space.is_some(),
+            skips_settings: false,
+            skips_tombstones: false,
+        })
+    }
+
+    /// The version vector of a space, which is empty if the space is missing.
+    fn versions_of(&self, name: &SpaceName) -> Result<Versions> {
+        match self.call(&Call::versions(name.clone())) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Versions::default()),
+            versions => versions,
+        }
+    }
+}
+
+/// Returns the name of the dumped space that a load into `name` takes.
+fn source_of(name: &str, dumps: &[Dump]) -> Result<String> {
+    // Node-local spaces, such as the state of a feed, are not loaded under another name.
+    let sources = dumps.iter().map(|dump| dump.from.as_str());
+    let replicated: BTreeSet<&str> = sources.filter(|from| !from.starts_with('.')).collect();
+    match replicated.first() {
+        _ if dumps.iter().any(|dump| dump.from == name) => Ok(name.into()),
+        Some(_) if replicated.len() > 1 => {
+            let available = Vec::from_iter(replicated).join(", ");
+            let message = format!("no space \"{name}\" in the dump (it has: {available})");
+            Err(Error::new(ErrorKind::NotFound, message))
+        }
+        Some(only) => Ok((*only).into()),
+        None => Ok(dumps[0].from.clone()),
+    }
+}
+
+/// The validated dumps of one input, which an application can inspect before it stores them.
+pub struct Dumps<'a> {
+    store: &'a Store,
+    /// The spaces to store.
+    units: Vec<Unit>,
+    /// The settings, and the spaces that were not selected.
+    others: Vec<Dump>,
+    spool: Arc<Spool>,
+    is_one_space: bool,
+    skips_settings: bool,
+    skips_tombstones: bool,
+}
+
+/// The dump of a space, and that of its tombstones if the input has one.
+struct Unit {
+    dump: Dump,
+    tombstones: Option<Dump>,
+}
+
+/// What has happened to a whole space since it was dumped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Deletion {
+    /// It was erased on all nodes.
+    Erased,
+    /// It was dropped from this node, or is being dropped.
+    Dropped,
+}
+
+impl Unit {
+    fn dumps(&self) -> impl Iterator<Item = &Dump> {
+        [&self.dump].into_iter().chain(&self.tombstones)
+    }
+
+    /// Whether this is the space `name`, or the record of one of its feeds.
+    fn belongs_to(&self, name: &SpaceName) -> bool {
+        let space = &self.dump.loaded.space;
+        space == name || space.feed_target() == Some(name.as_str())
+    }
+}
+
+/// Methods for inspecting the input.
+impl Dumps<'_> {
+    /// Returns the source space, the destination and the version vector of each dump that will be
+    /// stored, except for internal spaces.
+    pub fn spaces(&self) -> impl Iterator<Item = (&str, &SpaceName, store::Versions)> {
+        let dumps = self.units.iter().map(|unit| &unit.dump);
+        let visible = dumps.filter(|dump| !dump.loaded.space.is_hidden());
+        visible.map(|dump| {
+            let versions = store::Versions(dump.versions.clone());
+            (dump.from.as_str(), &dump.loaded.space, versions)
+        })
+    }
+
+    /// Returns the [settings](crate::Cluster::settings) in the input.
+    pub fn settings(&self) -> Result<Vec<Pattern>> {
+        let name = SpaceName::settings();
+        let dumps = self.units.iter().flat_map(Unit::dumps).chain(&self.others);
+        dumps
+            .filter(|dump| dump.from == name.as_str() || dump.is_private())
+            .flat_map(|dump| dump.patterns.values())
+            .map(|(at, _)| Ok(self.spool.read_pattern(*at)?))
+            .collect()
+    }
+
+    /// Returns the ids of the patterns and the tombstones that are meant for the space `name`.
+    pub fn ids(&self, name: &SpaceName) -> Result<BTreeSet<PatternId>> {
+        let units = self.units.iter();
+        let units = units.filter(|unit| unit.dump.loaded.space == *name);
+        units
+            .flat_map(Unit::dumps)
+            .flat_map(|dump| dump.patterns.values())
+            .map(|(at, _)| Ok(self.spool.get::<Stored>(*at)?.pattern))
+            .collect()
+    }
+
+    /// Calls `visit` with the line of each pattern and tombstone that has an event which its
+    /// destination has never had. Stops at the first error.
+    pub fn visit_new<E: From<Error>>(
+        &self,
+        mut visit: impl FnMut(&Value) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let others = self.others.iter().filter(|dump| self.is_loaded(dump));
+        for dump in self.units.iter().flat_map(Unit::dumps).chain(others) {
+            let known = self.store.versions_of(&dump.loaded.space)?;
+            if known >= dump.versions {
+                continue;
+            }
+            for (at, _) in dump.patterns.values() {
+                let state = self.spool.state(*at).map_err(Error::from)?;
+                let mut dots = state.entries.iter().map(|(dot, _)| dot);
+                if dots.any(|dot| known.get(&dot.actor) < dot.counter) {
+                    let line = serde_json::to_value(PatternLine::new(&state, &dump.hashes));
+                    visit(&line.map_err(io::Error::from).map_err(Error::from)?)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Calls `visit` with the dumped and the stored state of each pattern that is in both, except
+    /// in internal spaces. The dumped state omits what a restore skips, and the quotes of episodes
+    /// that were erased since. Returns the number of patterns that a restore would create.
+    pub fn compare(&self, visit: &mut dyn FnMut(&Space, Pattern, Pattern)) -> Result<usize> {
+        let mut missing = 0;
+        let existing = self.store.spaces()?;
+        for Unit { dump, tombstones } in &self.units {
+            let name = &dump.loaded.space;
+            if name.is_internal() || !existing.contains(name) {
+                continue;
+            }
+
+            let space = self.store.existing_space(name)?;
+            let erased = space.tombstone_index()?.erased().clone();
+            let is_kept = |id: &str| matches!(EpisodeId::new(id), Ok(id) if !erased.contains(&id));
+            let restorable = Restorable::new(&space, dump, tombstones.as_ref(), &self.spool)?;
+            for (at, _) in dump.patterns.values() {
+                let Some(mut dumped) = restorable.pattern(*at)? else {
+                    continue;
+                };
+                dumped.retain_quotes(is_kept);
+                match space.get(&dumped.id) {
+                    Ok(Some(stored)) => visit(&space, dumped, stored),
+                    Err(error) if error.kind() != ErrorKind::Damaged => return Err(error),
+                    _ => missing += 1,
+                }
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Returns the spaces that were dropped from the store, or erased after they were dumped. An
+    /// erased space has its name in the input.
+    pub fn deleted_spaces(&self) -> Result<BTreeMap<SpaceName, Deletion>> {
+        let requests = match self.store.erasures() {
+            Err(error) if error.is_unsupported() => Vec::new(),
+            requests => requests?,
+        };
+
+        let mut deleted = BTreeMap::new();
+        for unit in &self.units {
+            let to = &unit.dump.loaded.space;
+            if to.is_internal() {
+                continue;
+            }
+            if self.store.check_not_dropping(to).is_err() {
+                deleted.insert(to.clone(), Deletion::Dropped);
+            } else if let Ok(from) = SpaceName::new(&unit.dump.from)
+                && self.is_erased_since(&from, unit, &requests)?
+            {
+                deleted.insert(from, Deletion::Erased);
+            }
+        }
+        Ok(deleted)
+    }
+
+    /// A request also reaches the nodes that do not have the space, but it expires. The marker
+    /// lasts, but earlier versions did not always write one.
+    fn is_erased_since(&self, name: &SpaceName, unit: &Unit, requests: &[Erasure]) -> Result<bool> {
+        let hidden = space_of(name);
+        for (part, dump) in [name, &hidden].into_iter().zip(unit.dumps()) {
+            let is_later = |request: &Erasure| request.erases_after(name, part, &dump.versions);
+            if requests.iter().any(is_later) {
+                return Ok(true);
+            }
+        }
+
+        let header = match self
+            .store
+            .handle_of(name.clone())
+            .tombstone(ErasedHeader::ID)
+        {
+            // A load is also the way to repair a damaged store.
+            Err(error) if error.kind() == ErrorKind::Damaged || error.is_about_a_drop() => None,
+            header => header?,
+        };
+        let Some(header) =
+            header.filter(|each| ErasedHeader::read(Some(each)).erased_at().is_some())
+        else {
+            return Ok(false);
+        };
+        let Some(Dump { versions, .. }) = &unit.tombstones else {
+            return Ok(true);
+        };
+
+        // Only a page of states has the dots, which tell whether the dump knows of the erasure.
+        let first = key(hidden.as_str(), &header.id);
+        let (states, _) = self.store.call(&Call::states(hidden, first))?;
+        let mut states = states.iter().take_while(|state| state.pattern == header.id);
+        Ok(states.any(|state| ErasedHeader::has_erasure_after(&state.entries, versions)))
+    }
+}
+
+/// Methods for storing the input.
+impl Dumps<'_> {
+    /// Leaves out a space, with its tombstones and the records of its feeds.
+    pub fn skip_space(&mut self, name: &SpaceName) {
+        self.units.retain(|unit| !unit.belongs_to(name));
+    }
+
+    /// Keeps [`Dumps::load`] from merging the settings.
+    pub fn skip_settings(&mut self) {
+        self.skips_settings = true;
+    }
+
+    /// Keeps a restore, and a load of one space, from merging tombstones into an empty space.
+    pub fn skip_tombstones(&mut self) {
+        self.skips_tombstones = true;
+    }
+
+    /// Whether [`Dumps::load`] merges one of the dumps that belong to no unit.
+    fn is_loaded(&self, other: &Dump) -> bool {
+        let is_skipped = self.skips_settings && other.loaded.space == SpaceName::settings();
+        !self.is_one_space && !is_skipped && !other.is_member_list() && !other.is_private()
+    }
+
+    /// Completes [`Store::load`].
+    pub fn load(mut self) -> Result<Vec<Loaded>> {
+        let results = self.store_each(|dumps, unit| {
+            if dumps.is_one_space {
+                let has_skipped_tombstones = dumps.merge_own_tombstones(&unit)?;
+                let loaded = dumps.store.merge(unit.dump, &dumps.spool)?;
+                return Ok(Loaded {
+                    has_skipped_tombstones,
+                    ..loaded
+                });
+            }
+
+            let loaded = dumps.store.merge(unit.dump, &dumps.spool)?;
+            if let Some(tombstones) = unit.tombstones {
+                dumps.store.merge(tombstones, &dumps.spool)?;
+            }
+            Ok(loaded)
+        })?;
+
+        for other in mem::take(&mut self.others) {
+            if self.is_loaded(&other) {
+                self.store.merge(other, &self.spool)?;
+            }
+        }
+        Ok(results)
+    }
+
+    /// Completes [`Store::restore`].
+    pub fn restore(mut self) -> Result<Vec<Loaded>> {
+        self.units
+            .retain(|unit| !unit.dump.loaded.space.is_hidden());
+        self.store_each(|dumps, unit| {
+            let has_skipped_tombstones = dumps.merge_own_tombstones(&unit)?;
+            let Unit { dump, tombstones } = &unit;
+            let space = dumps.store.space(&dump.loaded.space)?;
+            let restorable = Restorable::new(&space, dump, tombstones.as_ref(), &dumps.spool)?;
+
+            // The writes of engines can only stay theirs together with the tombstones.
+            let is_complete = match tombstones {
+                Some(_) => !has_skipped_tombstones,
+                None => !dump.has_engine_writes(),
+            };
+            let loaded = if is_complete && restorable.can_recover()? {
+                restorable.recover()?
+            } else {
+                restorable.restore(is_complete)?
+            };
+            Ok(Loaded {
+                has_skipped_tombstones,
+                ..loaded
+            })
+        })
+    }
+
+    fn store_each(&mut self, store: fn(&Self, Unit) -> Result<Loaded>) -> Result<Vec<Loaded>> {
+        // Refuse before the first space is merged, so that the input is not half loaded.
+        for dump in self.units.iter().flat_map(Unit::dumps) {
+            self.store.check_not_dropping(&dump.loaded.space)?;
+        }
+
+        let mut results = Vec::new();
+        for unit in mem::take(&mut self.units) {
+            let loaded = store(self, unit)?;
+            if !loaded.space.is_hidden() {
+                results.push(loaded);
+            }
+        }
+        Ok(results)
+    }
+
+    /// Merges the tombstones of a unit unless they are foreign, and takes the belief thresholds
+    /// that the destination lacks in any case. Returns whether it has left out anything else.
+    fn merge_own_tombstones(&self, unit: &Unit) -> Result<bool> {
+        let Some(tombstones) = &unit.tombstones else {
+            return Ok(false);
+        };
+        let space = self.store.space(&unit.dump.loaded.space)?;
+        let versions = self.store.versions_of(&space.name)?;
+        let tombstone_versions = self.store.versions_of(&tombstones.loaded.space)?;
+        let has_same_settings = share_actors(&tombstone_versions, &tombstones.versions);
+        let is_replica = unit.dump.from == space.name()
+            && (has_same_settings || share_actors(&versions, &unit.dump.versions));
+        let is_own = !self.skips_tombstones && (versions.is_empty() || is_replica);
+
+        let mut thresholds = Vec::new();
+        let mut settings = usize::from(self.has(tombstones, BY_MEANING)?);
+        for setting in Threshold::SETTINGS {
+            let dumped = tombstones.pattern(&PatternId::new(setting)?, &self.spool)?;
+            settings += usize::from(dumped.is_some());
+            if let Some(dumped) = Threshold::stored_in(dumped.as_ref()) {
+                let stored = space.inspect().stored_threshold(setting)?;
+                thresholds.push((setting, dumped, stored));
+            }
+        }
+
+        if is_own {
+            self.store.merge(tombstones.clone(), &self.spool)?;
+        }
+        for (setting, dumped, stored) in thresholds {
+            match stored {
+                // Of two unrelated values, the merge would keep the higher one.
+                Some(stored) if is_own && !has_same_settings && stored != dumped => {
+                    space.inspect().write_threshold(setting, stored)?;
+                }
+                _ => space.inspect().init_threshold(setting, dumped)?,
+            }
+        }
+
+        let is_known = tombstone_versions >= tombstones.versions;
+        Ok(!is_own && !is_known && tombstones.patterns.len() > settings)
+    }
+
+    fn has(&self, dump: &Dump, id: &str) -> Result<bool> {
+        Ok(dump.pattern(&PatternId::new(id)?, &self.spool)?.is_some())
+    }
+}
+
+/// Whether two replicas have a history in common. Actors are random.
+fn share_actors(first: &Versions, second: &Versions) -> bool {
+    first.dots.keys().any(|actor| second.get(actor) > 0)
+}

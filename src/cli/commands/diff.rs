@@ -1,10 +1,10 @@
 //! The `diff` command. The comparison of a dump with a store previews a restore, so it covers
 //! everything that `load --restore` takes from the dump.
 
+mod lines;
 mod sides;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use consilience::{Channel, Space, SpaceName, Store};
@@ -14,6 +14,7 @@ use consilience_memory::support::text::shorten;
 use itertools::Itertools;
 use serde_json::{Value, json};
 
+use self::lines::Lines;
 use crate::failure::{Context, Result, ensure};
 use crate::options::Cli;
 use crate::stores::source::{
@@ -96,19 +97,24 @@ pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
 
     let writers = sides::writers(&first, &second)?;
     let mut rows = Vec::new();
+    let mut is_equal = missing.is_empty();
     for (ours, theirs) in &pairs {
-        let our_lines = lines(ours).context(a.display())?;
-        let their_lines = theirs
-            .as_ref()
-            .map(lines)
-            .transpose()
-            .context(b.display())?;
+        let our_lines = Lines::read(&first, Some(ours)).context(a.display())?;
+        let their_lines = Lines::read(&second, theirs.as_ref()).context(b.display())?;
         // Local spaces differ between nodes that are in sync.
         let is_losses_only = is_whole_dump && !all.iter().any(|name| *name == ours.name());
-        let their_lines = their_lines.unwrap_or_default();
-        for mut row in pattern_rows(ours.name(), is_losses_only, &our_lines, &their_lines) {
+        for pattern in our_lines.differing(&their_lines) {
+            let lines = [our_lines.get(pattern)?, their_lines.get(pattern)?];
+            let Some(mut row) = pattern_row(ours.name(), pattern, is_losses_only, lines) else {
+                continue;
+            };
             sides::add(&mut row, [Some(ours), theirs.as_ref()], &writers, cli)?;
             rows.push(row);
+            // These rows have all values of their patterns, and need no common layout.
+            if cli.json {
+                is_equal = false;
+                cli.rows("", rows.drain(..))?;
+            }
         }
         if is_preview {
             rows.extend(threshold_row(ours, theirs.as_ref())?);
@@ -126,7 +132,7 @@ pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
         rows.extend(setting_rows(&first, &second, only.as_deref(), to)?);
     }
 
-    let is_equal = rows.is_empty() && missing.is_empty();
+    is_equal &= rows.is_empty();
     let mut fields = String::from("pattern difference");
     if pairs.len() > 1 {
         fields.push_str(" space");
@@ -214,50 +220,38 @@ fn row(space: Option<&str>, pattern: Option<&str>, difference: &str) -> Value {
     json!({ "pattern": pattern, "difference": difference, "space": space })
 }
 
-/// `is_losses_only` leaves out the patterns to which a restore of `a` has nothing to add.
-fn pattern_rows(
-    name: &str,
+/// Compares the dump lines of one pattern. `is_losses_only` leaves out a pattern to which a restore
+/// of `a` has nothing to add.
+fn pattern_row(
+    space: &str,
+    pattern: &str,
     is_losses_only: bool,
-    a: &BTreeMap<String, Value>,
-    b: &BTreeMap<String, Value>,
-) -> Vec<Value> {
-    let mut rows = Vec::new();
-    for pattern in a.keys().chain(b.keys()).collect::<BTreeSet<_>>() {
-        let mut values = None;
-        let difference = match (a.get(pattern), b.get(pattern)) {
-            (Some(a), Some(b)) if a == b => continue,
-            (Some(a), Some(b)) => {
-                let differing: Vec<&str> = COMPARED_FIELDS
-                    .into_iter()
-                    .filter(|field| a[field] != b[field])
-                    .collect();
-                if differing.is_empty() {
-                    if is_losses_only {
-                        continue;
-                    }
-                    "who wrote it".into()
-                } else {
-                    values = Some([(a, b), (b, a)].map(|(own, other)| {
-                        let shown = differing
-                            .iter()
-                            .map(|field| differing_value(field, own, other));
-                        shown.format("; ").to_string()
-                    }));
-                    differing.join(", ")
-                }
-            }
-            (Some(_), None) => "only in the first".into(),
-            _ if is_losses_only => continue,
-            _ => "only in the second".into(),
-        };
-        let mut row = row(Some(name), Some(pattern), &difference);
-        if let Some([first, second]) = values {
-            row["first"] = first.into();
-            row["second"] = second.into();
-        }
-        rows.push(row);
+    [a, b]: [Option<Value>; 2],
+) -> Option<Value> {
+    let row = |difference: &str| row(Some(space), Some(pattern), difference);
+    let (a, b) = match (a, b) {
+        (Some(a), Some(b)) if a == b => return None,
+        (Some(a), Some(b)) => (a, b),
+        (Some(_), None) => return Some(row("only in the first")),
+        (None, _) => return (!is_losses_only).then(|| row("only in the second")),
+    };
+
+    let differing: Vec<&str> = COMPARED_FIELDS
+        .into_iter()
+        .filter(|field| a[field] != b[field])
+        .collect();
+    if differing.is_empty() {
+        return (!is_losses_only).then(|| row("who wrote it"));
     }
-    rows
+
+    let mut row = row(&differing.join(", "));
+    for (key, own, other) in [("first", &a, &b), ("second", &b, &a)] {
+        let mut shown = differing
+            .iter()
+            .map(|field| differing_value(field, own, other));
+        row[key] = shown.join("; ").into();
+    }
+    Some(row)
 }
 
 /// Shortens a field of the dump line `own` to what distinguishes it from `other`. Scripts rely
@@ -344,33 +338,4 @@ fn setting_rows(
         }
     }
     Ok(rows)
-}
-
-/// Dumps a space and returns the parsed lines by pattern id.
-fn lines(space: &Space) -> Result<BTreeMap<String, Value>> {
-    let mut dump = Vec::new();
-    space.dump(&mut dump)?;
-
-    let mut lines = BTreeMap::new();
-    for line in dump
-        .split(|byte| *byte == b'\n')
-        .filter(|line| !line.is_empty())
-    {
-        let mut value: Value = serde_json::from_slice(line).map_err(io::Error::from)?;
-        for event in value["events"].as_array_mut().into_iter().flatten() {
-            // Strip the hash suffix from event names, because older dumps do not have it.
-            let name = event["event"].as_str().unwrap_or_default();
-            event["event"] = name.split(':').take(2).join(":").into();
-        }
-        let Some(pattern) = value["pattern"].as_str() else {
-            continue;
-        };
-        if value["events"].as_array().is_some_and(Vec::is_empty) {
-            // The pattern was removed while the dump was being written.
-            lines.remove(pattern);
-        } else {
-            lines.insert(pattern.to_owned(), value);
-        }
-    }
-    Ok(lines)
 }

@@ -40,14 +40,14 @@ pub struct Arguments {
 /// The commands that `-h` lists, by heading. With more, it would no longer fit on one screen.
 const COMMON_COMMANDS: [(&str, &[&str]); 2] = [
     (
-        "One memory for your assistants and machines:",
+        "A replicated store for your Rust or Python program:",
         &[
-            "setup", "remember", "search", "open", "invite", "join", "remote", "share", "model",
+            "demo", "observe", "get", "ls", "dump", "load", "serve", "invite", "join", "status",
         ],
     ),
     (
-        "A replicated store for your Rust or Python program:",
-        &["demo", "ls", "dump", "serve", "status"],
+        "One memory for your assistants and machines:",
+        &["setup", "remember", "search", "open"],
     ),
 ];
 

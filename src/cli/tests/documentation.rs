@@ -123,7 +123,7 @@ fn short_help_fits_on_one_screen_and_lists_the_common_commands() {
     );
     assert_eq!(
         listed_commands(&help).join(" "),
-        "setup remember search open invite join remote share model demo ls dump serve status"
+        "demo observe get ls dump load serve invite join status setup remember search open"
     );
     assert!(
         help.contains("assistants and machines:\n  setup "),

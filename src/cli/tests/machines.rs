@@ -223,11 +223,10 @@ fn restart(machines: &mut [Machine], serve: &str) {
     }
 }
 
-/// The commands in the README for each of the two machines.
-fn readme_commands() -> Vec<Vec<String>> {
-    let readme = concat!(env!("CARGO_MANIFEST_DIR"), "/../../README.md");
-    let readme = fs::read_to_string(readme).unwrap();
-    let mut sections = readme.split("\n## ");
+/// The commands in the guide for each of the two machines.
+fn guide_commands() -> Vec<Vec<String>> {
+    let guide = include_str!("../../../docs/operations/machines.md");
+    let mut sections = guide.split("\n## ");
     let section = sections
         .find(|section| section.starts_with("On two machines\n"))
         .unwrap();
@@ -243,16 +242,16 @@ fn readme_commands() -> Vec<Vec<String>> {
 
 #[test]
 #[ignore = "needs root and iproute2"]
-fn two_machines_follow_the_readme_and_reconnect() {
+fn two_machines_follow_the_guide_and_reconnect() {
     let (_networks, mut machines) = machines(2);
-    follow_the_readme(&mut machines);
+    follow_the_guide(&mut machines);
 }
 
-fn follow_the_readme(machines: &mut [Machine]) {
+fn follow_the_guide(machines: &mut [Machine]) {
     let mut ticket = String::new();
-    let readme_commands = readme_commands();
-    assert_eq!(readme_commands.len(), machines.len());
-    for (machine, lines) in machines.iter_mut().zip(readme_commands) {
+    let guide_commands = guide_commands();
+    assert_eq!(guide_commands.len(), machines.len());
+    for (machine, lines) in machines.iter_mut().zip(guide_commands) {
         let number = machine.host.number;
         machine.run(&format!(
             "consilience --store memories cite from-{number} episode"

@@ -36,20 +36,19 @@ pub fn read_all(
     let mut dumps = Vec::<Dump>::new();
     let mut complete_lines = 0;
     let mut read = || {
-        let mut expects_more = false;
         let mut last_line = 0;
         while let Some(header) = next_line(&mut values)? {
             let mut dump = Dump::new(&header, &mut values, space)?;
             if !matches!(dumps.last(), Some(previous) if previous.is_continued_by(&dump)) {
                 complete_lines = last_line;
             }
-            expects_more = dump.read(&mut values, spool)?;
+            dump.read(&mut values, spool)?;
             last_line = values.line();
             dumps.push(dump);
         }
         match dumps.last() {
             None => Err(values.error("the file is empty")),
-            Some(_) if expects_more => Err(incomplete(&values, "further spaces are missing")),
+            Some(last) if last.has_more => Err(incomplete(&values, "further spaces are missing")),
             Some(_) => Ok(()),
         }
     };
@@ -87,6 +86,8 @@ pub struct Dump {
     pub versions: Versions,
     pub hashes: BTreeMap<Dot, Hash4>,
     pub forks: BTreeSet<Actor>,
+    /// Whether its last line announces another dump. Versions up to ceb84fb8 never do.
+    pub has_more: bool,
 }
 
 /// A line after the header.
@@ -147,6 +148,7 @@ impl Dump {
             versions: Versions::default(),
             hashes: BTreeMap::new(),
             forks: BTreeSet::new(),
+            has_more: false,
         };
         if space.is_none() && dump.is_private() {
             dump.loaded.space = SpaceName::settings();
@@ -172,9 +174,8 @@ impl Dump {
         is_of_feed || next.has_tombstones_of(self)
     }
 
-    /// Reads the lines after the header and validates them against the last line. Returns whether
-    /// another dump must follow.
-    fn read(&mut self, values: &mut Values<'_>, spool: &mut Spool) -> Result<bool> {
+    /// Reads the lines after the header and validates them against the last line.
+    fn read(&mut self, values: &mut Values<'_>, spool: &mut Spool) -> Result<()> {
         let mut tree = Tree::default();
         let mut event_hasher = EventHasher::default();
         let trailer = loop {
@@ -227,7 +228,8 @@ impl Dump {
         self.set_versions(&trailer, values, spool)?;
         self.loaded.patterns = count;
         self.loaded.unknown_fields = mem::take(&mut values.unknown_fields);
-        Ok(trailer.more)
+        self.has_more = trailer.more;
+        Ok(())
     }
 
     /// Adds a pattern, replacing any earlier line for it. `tree` is the Merkle tree of the source

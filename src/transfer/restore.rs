@@ -6,6 +6,8 @@
 //!
 //! An empty space is **recovered** instead: it merges the dump, and then reissues its entries. The
 //! merge keeps out what was removed before the dump, even if an older dump or a stale peer has it.
+//! A hidden local space lists the recoveries that have begun, so that a repeated restore finishes
+//! an interrupted one.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -17,12 +19,12 @@ use super::parse::Dump;
 use super::spool::Spool;
 use crate::beliefs::BeliefCache;
 use crate::deletion::find_continuations;
-use crate::model::codec::{content_digest, encode};
-use crate::model::{Content, DescriptionParts, Entries, Pattern, PatternId, Snapshot};
+use crate::model::codec::{content_digest, digest, encode};
+use crate::model::{Content, DescriptionParts, Entries, Pattern, PatternId, Snapshot, SpaceName};
 use crate::process::Call;
 use crate::replica::{Position, State};
 use crate::store::Space;
-use crate::tombstone::{Erased, Threshold, Tombstone, retraction_updates};
+use crate::tombstone::{Erased, Threshold, Tombstone, retraction_updates, space_of};
 use crate::writer::{Error, ErrorKind, Result};
 
 /// States are restored in batches of about this many bytes.
@@ -133,17 +135,20 @@ impl<'a> Restorable<'a> {
         let ids: BTreeSet<_> = ids
             .flat_map(|id| cache.filter.returned_against(id))
             .collect();
+        if ids.is_empty() {
+            return Ok(());
+        }
+
+        let shown = patterns
+            .keys()
+            .filter_map(|id| cache.filter.get(patterns, id));
+        let cited: BTreeSet<_> = shown.flat_map(|pattern| &pattern.episodes).collect();
         for id in ids {
             let Some(tombstone) = tombstones.pattern(id, self.spool)? else {
                 continue;
             };
             let mut old = Tombstone::read(&tombstone).removed;
-            for shown in patterns
-                .keys()
-                .filter_map(|id| cache.filter.get(patterns, id))
-            {
-                old.retain(|episode| !shown.episodes.contains(episode));
-            }
+            old.retain(|episode| !cited.contains(episode));
 
             for update in retraction_updates(id, &old) {
                 match self.space.tombstone_space().change(update) {
@@ -205,15 +210,28 @@ impl<'a> Restorable<'a> {
         Ok(loaded)
     }
 
-    /// Whether the space has no events, and the process that has the store open can recover it.
+    /// Returns the space that lists the unfinished recoveries, and the id of this one. Every version
+    /// hides the tombstone space of a local space.
+    fn recovery(&self) -> Result<(Space, String)> {
+        let name = space_of(&SpaceName::new(".feed/recoveries")?);
+        let id = digest(&encode(&(&self.space.name, &self.dump.versions)));
+        Ok((self.space.store.handle_of(name), id.to_string()))
+    }
+
+    /// Whether the space has no events or is being recovered from this dump, and the process that
+    /// has the store open can do that.
     pub fn can_recover(&self) -> Result<bool> {
-        if !self.space.replication().versions()?.0.is_empty() {
+        let (recoveries, id) = self.recovery()?;
+        let is_unfinished = match recoveries.get(id) {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Damaged) => false,
+            recovery => recovery?.is_some(),
+        };
+        if !is_unfinished && !self.space.replication().versions()?.0.is_empty() {
             return Ok(false);
         }
-        match self
-            .space
-            .call(|space| Call::reissue(space, Arc::default()))
-        {
+
+        let probe = |space| Call::reissue(space, Arc::default());
+        match self.space.call(probe) {
             Err(error) if error.is_unsupported() => Ok(false),
             result => result.map(|()| true),
         }
@@ -222,11 +240,18 @@ impl<'a> Restorable<'a> {
     /// Fills an empty space. The writes of engines stay theirs.
     pub fn recover(&self) -> Result<Loaded> {
         let space = self.space;
-        let loaded = space.store.merge(self.dump.clone(), self.spool)?;
+        let merge = || space.store.merge(self.dump.clone(), self.spool);
         // No peer can have removed anything from a local space.
-        if !space.name.is_local() {
-            self.for_each_batch(|states| space.call(|space| Call::reissue(space, states)))?;
+        if space.name.is_local() {
+            return merge();
         }
+
+        let (recoveries, id) = self.recovery()?;
+        recoveries.call(Call::create_space)?;
+        recoveries.cite(&id, ["begun"])?;
+        let loaded = merge()?;
+        self.for_each_batch(|states| space.call(|space| Call::reissue(space, states)))?;
+        recoveries.remove(&id)?;
         Ok(Loaded {
             removed: 0,
             ..loaded

@@ -21,7 +21,7 @@ use crate::model::codec::key;
 use crate::model::{EpisodeId, Pattern, PatternId, SpaceName, Versions};
 use crate::process::Call;
 use crate::replica::Stored;
-use crate::replica::erasure::Erasure;
+use crate::replica::erasure::{ErasedSpaces, Erasure};
 use crate::store::{self, Space, Store};
 use crate::tombstone::{BY_MEANING, ErasedHeader, Threshold, space_of};
 use crate::writer::{Error, ErrorKind, Result};
@@ -34,7 +34,8 @@ impl Store {
     /// Loading is idempotent, and the order of dumps does not matter.
     ///
     /// With `space`, the tombstones in the input are merged only if the destination has no events,
-    /// or is a replica of the dumped space: see [`Loaded::has_skipped_tombstones`].
+    /// or is a replica of the dumped space, and never into a [shared](crate::SharedKey) store: see
+    /// [`Loaded::has_skipped_tombstones`].
     ///
     /// Until the input has been validated, the patterns are spooled to a temporary file in the
     /// store's directory, or to memory if the disk is full. The file needs about as much disk space
@@ -63,18 +64,25 @@ impl Store {
     #[doc(hidden)]
     pub fn read_dumps(&self, input: &mut dyn BufRead, space: Option<&str>) -> Result<Dumps<'_>> {
         let mut spool = self.spool();
-        let mut dumps = read_all(input, space, &mut spool)?;
+        let dumps = read_all(input, space, &mut spool)?;
         let from = space.map(|name| source_of(name, &dumps)).transpose()?;
+        let is_one_backup = is_one_backup(&dumps);
 
-        let is_selected = |dump: &mut Dump| match &from {
-            Some(from) => dump.from == *from,
-            None => !dump.loaded.space.is_hidden(),
-        };
-        let selected: Vec<Dump> = dumps.extract_if(.., is_selected).collect();
         let mut units = Vec::new();
-        for dump in selected {
-            let position = dumps.iter().position(|each| each.has_tombstones_of(&dump));
-            let mut tombstones = position.map(|position| dumps.remove(position));
+        let mut others = Vec::new();
+        let mut dumps = dumps.into_iter().peekable();
+        while let Some(dump) = dumps.next() {
+            let is_selected = match &from {
+                Some(from) => dump.from == *from,
+                None => !dump.loaded.space.is_hidden(),
+            };
+            if !is_selected {
+                others.push(dump);
+                continue;
+            }
+
+            // Tombstones further on belong to another backup.
+            let mut tombstones = dumps.next_if(|next| next.has_tombstones_of(&dump));
             if let Some(tombstones) = &mut tombstones {
                 tombstones.redirect(space_of(&dump.loaded.space), &spool)?;
             }
@@ -84,11 +92,13 @@ impl Store {
         Ok(Dumps {
             store: self,
             units,
-            others: dumps,
+            others,
             spool: Arc::new(spool),
             is_one_space: space.is_some(),
+            is_one_backup,
             skips_settings: false,
-            skips_tombstones: false,
+            // The trash may be that of a personal store, with texts that its user has deleted.
+            withholds_tombstones: matches!(self.cluster().shared_key(), Ok(Some(_))),
         })
     }
 
@@ -114,11 +124,23 @@ fn source_of(name: &str, dumps: &[Dump]) -> Result<String> {
             Err(Error::new(ErrorKind::NotFound, message))
         }
         Some(only) => Ok((*only).into()),
+        None if dumps[0].is_private() => {
+            let message = format!("no space \"{name}\" in the dump (it has none)");
+            Err(Error::new(ErrorKind::NotFound, message))
+        }
         None => Ok(dumps[0].from.clone()),
     }
 }
 
+/// Whether nothing shows that the input joins several backups.
+fn is_one_backup(dumps: &[Dump]) -> bool {
+    let sources: BTreeSet<_> = dumps.iter().map(|dump| &dump.from).collect();
+    let continued = dumps.iter().filter(|dump| dump.has_more).count();
+    sources.len() == dumps.len() && (continued == 0 || continued == dumps.len() - 1)
+}
+
 /// The validated dumps of one input, which an application can inspect before it stores them.
+#[allow(clippy::struct_excessive_bools)] // They are independent.
 pub struct Dumps<'a> {
     store: &'a Store,
     /// The spaces to store.
@@ -127,8 +149,9 @@ pub struct Dumps<'a> {
     others: Vec<Dump>,
     spool: Arc<Spool>,
     is_one_space: bool,
+    is_one_backup: bool,
     skips_settings: bool,
-    skips_tombstones: bool,
+    withholds_tombstones: bool,
 }
 
 /// The dump of a space, and that of its tombstones if the input has one.
@@ -194,27 +217,41 @@ impl Dumps<'_> {
     }
 
     /// Calls `visit` with the line of each pattern and tombstone that has an event which its
-    /// destination has never had. Stops at the first error.
+    /// destination has never had. With `is_restore`, also visits those that it may have erased.
+    /// Stops at the first error.
     pub fn visit_new<E: From<Error>>(
         &self,
+        is_restore: bool,
         mut visit: impl FnMut(&Value) -> Result<(), E>,
     ) -> Result<(), E> {
+        let erased = ErasedSpaces::of(&self.requests()?);
         let others = self.others.iter().filter(|dump| self.is_loaded(dump));
         for dump in self.units.iter().flat_map(Unit::dumps).chain(others) {
-            let known = self.store.versions_of(&dump.loaded.space)?;
-            if known >= dump.versions {
-                continue;
-            }
+            let space = self.store.handle_of(dump.loaded.space.clone());
+            let known = self.store.versions_of(&space.name)?;
+            let may_revive = is_restore
+                && !space.name.is_hidden()
+                && (erased.contains(&space.name) || !space.tombstone_index()?.erased().is_empty());
+
             for (at, _) in dump.patterns.values() {
                 let state = self.spool.state(*at).map_err(Error::from)?;
                 let mut dots = state.entries.iter().map(|(dot, _)| dot);
-                if dots.any(|dot| known.get(&dot.actor) < dot.counter) {
+                let is_new = dots.any(|dot| known.get(&dot.actor) < dot.counter);
+                if is_new || may_revive && !has_trace(&space, &state.pattern) {
                     let line = serde_json::to_value(PatternLine::new(&state, &dump.hashes));
                     visit(&line.map_err(io::Error::from).map_err(Error::from)?)?;
                 }
             }
         }
         Ok(())
+    }
+
+    /// The erasure requests that are in force.
+    fn requests(&self) -> Result<Vec<Erasure>> {
+        match self.store.erasures() {
+            Err(error) if error.is_unsupported() => Ok(Vec::new()),
+            requests => requests,
+        }
     }
 
     /// Calls `visit` with the dumped and the stored state of each pattern that is in both, except
@@ -251,11 +288,7 @@ impl Dumps<'_> {
     /// Returns the spaces that were dropped from the store, or erased after they were dumped. An
     /// erased space has its name in the input.
     pub fn deleted_spaces(&self) -> Result<BTreeMap<SpaceName, Deletion>> {
-        let requests = match self.store.erasures() {
-            Err(error) if error.is_unsupported() => Vec::new(),
-            requests => requests?,
-        };
-
+        let requests = self.requests()?;
         let mut deleted = BTreeMap::new();
         for unit in &self.units {
             let to = &unit.dump.loaded.space;
@@ -299,7 +332,8 @@ impl Dumps<'_> {
             return Ok(false);
         };
         let Some(Dump { versions, .. }) = &unit.tombstones else {
-            return Ok(true);
+            // Any request that is left precedes the dump.
+            return Ok(!ErasedSpaces::of(requests).contains_whole(name));
         };
 
         // Only a page of states has the dots, which tell whether the dump knows of the erasure.
@@ -322,9 +356,11 @@ impl Dumps<'_> {
         self.skips_settings = true;
     }
 
-    /// Keeps a restore, and a load of one space, from merging tombstones into an empty space.
-    pub fn skip_tombstones(&mut self) {
-        self.skips_tombstones = true;
+    /// Lets a restore, and a load of one space, merge tombstones into a shared store. The caller
+    /// has found that the input is from one, which says nothing about a file that joins several
+    /// backups.
+    pub fn share_tombstones(&mut self) {
+        self.withholds_tombstones &= !self.is_one_backup;
     }
 
     /// Whether [`Dumps::load`] merges one of the dumps that belong to no unit.
@@ -337,7 +373,7 @@ impl Dumps<'_> {
     pub fn load(mut self) -> Result<Vec<Loaded>> {
         let results = self.store_each(|dumps, unit| {
             if dumps.is_one_space {
-                let has_skipped_tombstones = dumps.merge_own_tombstones(&unit)?;
+                let has_skipped_tombstones = !dumps.take_tombstones(&unit)?;
                 let loaded = dumps.store.merge(unit.dump, &dumps.spool)?;
                 return Ok(Loaded {
                     has_skipped_tombstones,
@@ -365,7 +401,7 @@ impl Dumps<'_> {
         self.units
             .retain(|unit| !unit.dump.loaded.space.is_hidden());
         self.store_each(|dumps, unit| {
-            let has_skipped_tombstones = dumps.merge_own_tombstones(&unit)?;
+            let has_skipped_tombstones = !dumps.take_tombstones(&unit)?;
             let Unit { dump, tombstones } = &unit;
             let space = dumps.store.space(&dump.loaded.space)?;
             let restorable = Restorable::new(&space, dump, tombstones.as_ref(), &dumps.spool)?;
@@ -404,53 +440,55 @@ impl Dumps<'_> {
     }
 
     /// Merges the tombstones of a unit unless they are foreign, and takes the belief thresholds
-    /// that the destination lacks in any case. Returns whether it has left out anything else.
-    fn merge_own_tombstones(&self, unit: &Unit) -> Result<bool> {
+    /// that the destination lacks in any case. Returns `false` if it still lacks any tombstone.
+    fn take_tombstones(&self, unit: &Unit) -> Result<bool> {
         let Some(tombstones) = &unit.tombstones else {
-            return Ok(false);
+            return Ok(true);
         };
         let space = self.store.space(&unit.dump.loaded.space)?;
         let versions = self.store.versions_of(&space.name)?;
         let tombstone_versions = self.store.versions_of(&tombstones.loaded.space)?;
-        let has_same_settings = share_actors(&tombstone_versions, &tombstones.versions);
+        let are_related = share_actors(&tombstone_versions, &tombstones.versions);
         let is_replica = unit.dump.from == space.name()
-            && (has_same_settings || share_actors(&versions, &unit.dump.versions));
-        let is_own = !self.skips_tombstones && (versions.is_empty() || is_replica);
+            && (are_related || share_actors(&versions, &unit.dump.versions));
+        let may_merge = !self.withholds_tombstones && (versions.is_empty() || is_replica);
 
+        let dumped = |id| tombstones.pattern(&PatternId::new(id)?, &self.spool);
+        let mut setting_count = usize::from(dumped(BY_MEANING)?.is_some());
         let mut thresholds = Vec::new();
-        let mut settings = usize::from(self.has(tombstones, BY_MEANING)?);
         for setting in Threshold::SETTINGS {
-            let dumped = tombstones.pattern(&PatternId::new(setting)?, &self.spool)?;
-            settings += usize::from(dumped.is_some());
+            let dumped = dumped(setting)?;
+            setting_count += usize::from(dumped.is_some());
             if let Some(dumped) = Threshold::stored_in(dumped.as_ref()) {
                 let stored = space.inspect().stored_threshold(setting)?;
                 thresholds.push((setting, dumped, stored));
             }
         }
 
-        if is_own {
+        if may_merge {
             self.store.merge(tombstones.clone(), &self.spool)?;
         }
         for (setting, dumped, stored) in thresholds {
             match stored {
-                // Of two unrelated values, the merge would keep the higher one.
-                Some(stored) if is_own && !has_same_settings && stored != dumped => {
+                // Of two unrelated values, the merge keeps the higher one.
+                Some(stored) if may_merge && !are_related && stored != dumped => {
                     space.inspect().write_threshold(setting, stored)?;
                 }
                 _ => space.inspect().init_threshold(setting, dumped)?,
             }
         }
 
-        let is_known = tombstone_versions >= tombstones.versions;
-        Ok(!is_own && !is_known && tombstones.patterns.len() > settings)
-    }
-
-    fn has(&self, dump: &Dump, id: &str) -> Result<bool> {
-        Ok(dump.pattern(&PatternId::new(id)?, &self.spool)?.is_some())
+        let has_only_settings = tombstones.patterns.len() == setting_count;
+        Ok(may_merge || has_only_settings || tombstone_versions >= tombstones.versions)
     }
 }
 
 /// Whether two replicas have a history in common. Actors are random.
 fn share_actors(first: &Versions, second: &Versions) -> bool {
     first.dots.keys().any(|actor| second.get(actor) > 0)
+}
+
+/// Whether a space has a readable pattern or tombstone with this id. An erasure leaves neither.
+fn has_trace(space: &Space, id: &PatternId) -> bool {
+    matches!(space.get(id), Ok(Some(_))) || matches!(space.tombstone(id.as_str()), Ok(Some(_)))
 }

@@ -301,11 +301,13 @@ fn applications_do_not_see_the_list_of_members() {
     a.cluster().revoke(&new(config()).id()).unwrap();
     until("the decisions replicate", || a.agrees_with(&b));
 
+    let mut empty = Vec::new();
+    Store::in_memory().unwrap().dump(&mut empty).unwrap();
     for node in [&a, &b] {
         assert!(node.spaces().unwrap().is_empty() && node.0.status().unwrap().spaces.is_empty());
         let mut dump = Vec::new();
         node.dump(&mut dump).unwrap();
-        assert!(dump.is_empty());
+        assert_eq!(dump, empty);
         node.cluster().wait(LIMIT).unwrap();
         assert!(node.maintenance().verify().unwrap().is_empty());
         node.maintenance().compact().unwrap();

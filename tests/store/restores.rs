@@ -1,5 +1,7 @@
 //! Tests what a restore brings back, who it names as the author, and who can change the result.
 
+use consilience::sim::store_with_log;
+use consilience::storage::TemporaryFiles;
 use consilience::{Observation, Space, Store};
 
 use super::{dump, load};
@@ -147,6 +149,8 @@ fn a_restore_on_a_new_node_undoes_the_removals_of_its_peers_and_no_earlier_ones(
 
     let new = node();
     new.store().restore(&mut &newer[..], None).unwrap();
+    let history = new.inspect().history("manual").unwrap();
+    assert!(!history.iter().any(|change| change.is_removal));
     load(new.store(), &older);
     for (to, from) in [(&new, &old), (&old, &new)] {
         load(to.store(), &backup(from.store()));
@@ -240,5 +244,41 @@ fn the_backup_of_a_store_without_spaces_loads_and_creates_none() {
     let store = Store::in_memory().unwrap();
     assert_eq!(store.load(&mut &saved[..], None), Ok(vec![]));
     assert_eq!(store.restore(&mut &saved[..], None), Ok(vec![]));
+    store.load(&mut &saved[..], Some("named")).unwrap_err();
     assert!(store.spaces().unwrap().is_empty());
+}
+
+#[test]
+fn a_dump_without_tombstones_does_not_take_those_of_the_next_backup() {
+    let [own, other] = [node(), node()];
+    own.cite("tea", ["ep-1"]).unwrap();
+    other.cite("rain", ["ep-2"]).unwrap();
+    let maintenance = other.store().maintenance();
+    maintenance.retract_episodes("default", ["ep-1"]).unwrap();
+
+    let joined = [backup(own.store()), backup(other.store())].concat();
+    own.store().restore(&mut &joined[..], None).unwrap();
+    assert_eq!(belief_ids(&own), ["rain", "tea"]);
+}
+
+#[test]
+fn a_repeated_restore_finishes_a_recovery_that_a_full_disk_has_interrupted() {
+    let old = node();
+    let notes = (0..20).map(|id| Observation::new(id.to_string()).text("x".repeat(1000)));
+    old.observe_all(notes).unwrap();
+    let saved = backup(old.store());
+    old.remove_all(belief_ids(&old)).unwrap();
+
+    // There is room for the merge, but not for the new events.
+    let files = TemporaryFiles::default();
+    let new = store_with_log(files.clone()).unwrap();
+    files.set_free(Some(35_000));
+    new.restore(&mut &saved[..], None).unwrap_err();
+    let space = new.space("default").unwrap();
+    assert_eq!(space.len(), Ok(20));
+
+    files.set_free(None);
+    new.restore(&mut &saved[..], None).unwrap();
+    load(&new, &backup(old.store()));
+    assert_eq!(space.len(), Ok(20));
 }

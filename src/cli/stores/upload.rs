@@ -35,8 +35,8 @@ pub fn refuse_secrets<'a>(
 }
 
 /// Fails if `dumps` would add a secret to the shared memory of `space`. The writes that the memory
-/// has accepted before pass, so that its own backup always loads.
-pub fn check_dumps(space: &Space, dumps: &Dumps<'_>) -> Result<()> {
+/// has accepted and not erased pass, so that its own backup loads.
+pub fn check_dumps(space: &Space, dumps: &Dumps<'_>, is_restore: bool) -> Result<()> {
     let refuse = |what, content: Content<'_>| match refused_secret(space, [content])? {
         Some(kind) => Err(Failure::from(format!(
             "{what} appears to contain {kind}, which a shared memory refuses. Nothing was stored. \
@@ -49,7 +49,9 @@ pub fn check_dumps(space: &Space, dumps: &Dumps<'_>) -> Result<()> {
     for (_, to, _) in dumps.spaces().filter(|(_, to, _)| !existing.contains(to)) {
         refuse("the name of a space", Content::Text(to.as_str()))?;
     }
-    dumps.visit_new(|line| refuse("a current or removed pattern", Content::Record(line)))
+    dumps.visit_new(is_restore, |line| {
+        refuse("a current or removed pattern", Content::Record(line))
+    })
 }
 
 /// Returns the content of files of observations, as JSON. Fails if one is invalid, if `space`

@@ -124,9 +124,8 @@ impl<'a> Backup<'a> {
 
         if shared_id(store).is_none() {
             backup.dumps.skip_settings();
-        } else if !backup.may_be_own() {
-            // The trash has texts that the user has deleted.
-            backup.dumps.skip_tombstones();
+        } else if backup.may_be_own() {
+            backup.dumps.share_tombstones();
         }
         Ok(backup)
     }

@@ -68,27 +68,26 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// engines stay automatic writes.
     pub fn reissue(&mut self, state: &State, actors: &mut RestoreActors) -> Result<Vec<Event>> {
         let id = &state.pattern;
+        let entries = self.entries(id)?;
+        let is_shared = |(dot, _): &(&Dot, &Entry)| state.entries.get(dot).is_some();
+        let mut shared = entries.iter().filter(is_shared).peekable();
+
         let mut events = Vec::new();
         let mut replaced = BTreeMap::new();
-        for (dot, entry) in self.entries(id)?.iter() {
-            if state.entries.get(dot).is_none() {
-                continue;
-            }
+        while let Some((dot, entry)) = shared.next() {
             let mut planned = Planned {
                 writes: entry.clone(),
                 ..Planned::default()
             };
             self.attach_contents(id, &mut planned)?;
+
+            // Each removal of whole entries reads the whole pattern, so the last write has them all.
+            replaced.insert(dot.clone(), Parts::All);
+            if shared.peek().is_none() {
+                planned.removes = mem::take(&mut replaced);
+            }
             let write = |replica: &mut Self| replica.write_plan(id, planned, dot.actor.is_engine());
             events.extend(self.write_for(actors.author(dot, &state.entries), actors, write)?);
-            replaced.insert(dot.clone(), Parts::All);
-        }
-
-        // Each removal of whole entries reads the whole pattern, so there is only one.
-        if !replaced.is_empty() {
-            let remove =
-                |replica: &mut Self| replica.write_plan(id, Planned::removing(replaced), false);
-            events.extend(self.write_for(None, actors, remove)?);
         }
         Ok(events)
     }

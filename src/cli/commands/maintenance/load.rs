@@ -39,7 +39,7 @@ pub struct Load {
     /// metadata from the dump, on all nodes. Later edits are lost. Shows the changes, and asks
     #[arg(long, requires = "restore")]
     overwrite: bool,
-    /// Load a dump into a shared memory even if it appears to contain a secret that is new there
+    /// Load a dump into a shared memory even if it appears to contain a new or erased secret
     #[arg(long, conflicts_with = "as_observations")]
     allow_secret: bool,
     /// Do not ask for confirmation before overwriting, or before loading into a shared memory or
@@ -223,7 +223,8 @@ fn review_upload<'a>(
         for path in &options.files {
             let backup = read_backup(store, path, cli)?;
             if !options.allow_secret {
-                upload::check_dumps(memory.space(), backup.dumps()).context(display_name(path))?;
+                upload::check_dumps(memory.space(), backup.dumps(), options.restore)
+                    .context(display_name(path))?;
             }
             checked.push(Checked::Backup(Box::new(backup)));
         }

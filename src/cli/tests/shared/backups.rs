@@ -298,6 +298,10 @@ fn a_shared_memory_loads_the_secrets_that_it_has_accepted_and_asks_for_others() 
     }
     assert!(directory.ok("a --memory team ls").contains("Ab3x"));
 
+    directory.ok("a --memory team remove --about Printer --erase --yes");
+    directory.ok("a --memory team load --yes all");
+    directory.run(1, "a --memory team load --yes all --restore");
+
     directory.ok("b share team --as anna");
     let load = "b --memory team load --yes --restore trashed";
     let [_, said] = directory.run(1, load);
@@ -327,6 +331,31 @@ fn neither_flag_of_load_puts_personal_trash_into_a_shared_memory() {
 }
 
 #[test]
+fn neither_the_library_nor_a_joined_file_puts_personal_trash_into_a_shared_memory() {
+    let directory = Directory::with_team();
+    directory.ok("b remember asthma --about Anna");
+    directory.ok("b remove --about Anna --yes");
+    let [personal, _] = directory.run(0, "b dump --all");
+    let [team, _] = directory.run(0, "a --memory team dump --all");
+    fs::write(directory.path("joined"), personal.clone() + &team).unwrap();
+    directory.ok("c share team --as anna");
+    directory.ok("c --memory team load --yes --restore joined");
+    assert!(!directory.ok("c --memory team removed").contains("asthma"));
+
+    let store = Store::open(directory.team()).unwrap();
+    store.load(&mut personal.as_bytes(), Some("new")).unwrap();
+    assert!(
+        store
+            .space("new")
+            .unwrap()
+            .trash()
+            .list()
+            .unwrap()
+            .is_empty()
+    );
+}
+
+#[test]
 fn a_backup_of_several_spaces_skips_those_that_were_erased_or_dropped() {
     let directory = Directory::new();
     for space in ["kept", "moved", "reused"] {
@@ -349,6 +378,8 @@ fn a_backup_of_several_spaces_skips_those_that_were_erased_or_dropped() {
     directory.ok("a --space kept get rain");
     directory.ok("a --space reused get snow");
     assert!(!directory.ok("a dump --all").contains("tea"));
+    directory.ok("a --space reused dump -o later");
+    assert!(!directory.ok("a load --restore later").contains("erased"));
 
     let said = directory.ok("a load all --restore --space default");
     assert!(said.contains("has been erased"), "{said}");

@@ -124,7 +124,7 @@ impl Feed {
     fn record_matching_by_meaning(&self) -> Result<()> {
         self.spaces
             .tombstones
-            .cite(BY_MEANING, [BY_MEANING])
+            .cite_missing(BY_MEANING, [BY_MEANING])
             .map(drop)
     }
 

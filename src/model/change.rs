@@ -22,7 +22,7 @@ use super::planned::{Cited, Planned, parts_of};
 pub enum Change {
     /// Records the result of a consolidation run.
     Observe(Observation),
-    /// Adds episodes.
+    /// Adds the episodes that the pattern does not cite yet.
     Cite(PatternId, BTreeSet<EpisodeId>),
     /// Removes episodes. An engine can only remove episodes that engines added.
     Retract(PatternId, BTreeSet<EpisodeId>),
@@ -33,6 +33,9 @@ pub enum Change {
     /// Removes the remaining entries of the given events. An empty set selects all entries written
     /// by engines.
     Undo(PatternId, BTreeSet<Dot>),
+    /// Adds episodes under a new dot, even those that the pattern cites, so that they survive a
+    /// concurrent removal. Earlier versions cannot decode it, so it has a call of its own.
+    Add(PatternId, BTreeSet<EpisodeId>),
 }
 
 impl Change {
@@ -40,6 +43,7 @@ impl Change {
         match self {
             Self::Observe(observation) => &observation.pattern,
             Self::Cite(pattern, _)
+            | Self::Add(pattern, _)
             | Self::Retract(pattern, _)
             | Self::Remove(pattern)
             | Self::Withdraw(pattern)
@@ -106,18 +110,9 @@ impl Change {
                 } else {
                     &entries.manual_entries().episodes()
                 };
-                let episodes = episodes.difference(known).cloned().collect();
-                let removes = parts_of(entries, &episodes, |_, _| false, DescriptionParts::NONE);
-                let writes = Entry {
-                    episodes,
-                    ..Entry::default()
-                };
-                Planned {
-                    writes,
-                    removes,
-                    contents: Vec::new(),
-                }
+                add(entries, episodes.difference(known).cloned().collect())
             }
+            Self::Add(_, episodes) => add(entries, episodes.clone()),
             Self::Retract(_, episodes) => {
                 let retractable =
                     entries.written_by(|actor| !author.is_engine || actor.is_engine());
@@ -154,6 +149,19 @@ impl Change {
 
         let has_effect = !planned.writes.is_empty() || !planned.removes.is_empty();
         Ok(has_effect.then_some(planned))
+    }
+}
+
+/// Plans an entry with `episodes`, and takes them out of the older entries, so that repeating it
+/// does not grow the pattern.
+fn add(entries: &Entries, episodes: BTreeSet<EpisodeId>) -> Planned {
+    Planned {
+        removes: parts_of(entries, &episodes, |_, _| false, DescriptionParts::NONE),
+        writes: Entry {
+            episodes,
+            ..Entry::default()
+        },
+        contents: Vec::new(),
     }
 }
 

@@ -131,7 +131,8 @@ impl Space {
         })
     }
 
-    /// Adds episodes to a pattern, and changes nothing else.
+    /// Adds episodes to a pattern, and changes nothing else. They survive a concurrent removal on
+    /// another node, even if the pattern already cites them.
     fn cite(&self, pattern: Id, episodes: &Bound<PyAny>) -> PyResult<()> {
         let episodes = ids::<String>(episodes, "episodes")?;
         self.call(|space| space.cite(pattern, episodes))

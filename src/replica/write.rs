@@ -67,7 +67,12 @@ impl<S: Storage + ?Sized> Replica<S> {
         let pattern = change.pattern();
         let key = self.key(pattern);
         let is_lost = self.lost.contains_key(&key);
-        if is_lost && !matches!(change, Change::Observe(_) | Change::Cite(..)) {
+        if is_lost
+            && !matches!(
+                change,
+                Change::Observe(_) | Change::Cite(..) | Change::Add(..)
+            )
+        {
             return Err(Error::Lost(pattern.clone()));
         }
 

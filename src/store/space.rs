@@ -151,10 +151,24 @@ impl Space {
 
     /// Adds episodes to a pattern without changing its other fields, creating it if necessary.
     ///
-    /// Only the new episodes are recorded. An episode that the pattern already cites on this node
-    /// therefore loses to a concurrent removal or retraction on another node. Episodes that only an
-    /// engine has reported count as new.
+    /// Every call is a write, even if the pattern already cites the episodes. They therefore
+    /// survive a concurrent removal or retraction on another node (add-wins). Repeating a call
+    /// does not grow the pattern.
     pub fn cite<E: AsRef<str>>(
+        &self,
+        pattern: impl AsRef<str>,
+        episodes: impl IntoIterator<Item = E>,
+    ) -> Result<()> {
+        let pattern = PatternId::new(pattern.as_ref())?;
+        let episodes = parse_ids(episodes)?;
+        let now = milliseconds(environment::now());
+        self.call(|space| Call::add(space, pattern, episodes, now))
+            .map(drop)
+    }
+
+    /// Like [`Space::cite`], but writes nothing for the episodes that are cited manually already.
+    #[doc(hidden)]
+    pub fn cite_missing<E: AsRef<str>>(
         &self,
         pattern: impl AsRef<str>,
         episodes: impl IntoIterator<Item = E>,

@@ -248,7 +248,7 @@ impl<'a> Restorable<'a> {
 
         let (recoveries, id) = self.recovery()?;
         recoveries.call(Call::create_space)?;
-        recoveries.cite(&id, ["begun"])?;
+        recoveries.cite_missing(&id, ["begun"])?;
         let loaded = merge()?;
         self.for_each_batch(|states| space.call(|space| Call::reissue(space, states)))?;
         recoveries.remove(&id)?;

@@ -534,6 +534,7 @@ fn commands_work_while_the_other_version_has_the_store_open() {
 
         write_samples(&second, "a");
         second.ok("observe turn-01 shared --label zebra --embedding 1,0");
+        second.ok("cite a ep-1");
         second.ok("erase tea");
         second.ok("compact");
         second.ok("verify");

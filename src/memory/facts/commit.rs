@@ -201,7 +201,7 @@ impl PinChange {
             .map(|pin| pin.episodes)
             .unwrap_or_default();
         earlier.remove(revision.as_str());
-        settings.cite(&id, [revision])?;
+        settings.cite_missing(&id, [revision])?;
         if !earlier.is_empty() {
             settings.retract(&id, earlier)?;
         }
@@ -276,7 +276,7 @@ fn retract(space: &Space, retractions: &[Retraction]) -> Result<()> {
         if let Some(fact) = space.get(&retraction.id)? {
             let kept = checksums_to_keep(&fact, &retraction.episodes);
             if !kept.is_empty() {
-                space.cite(&fact.id, kept)?;
+                space.cite_missing(&fact.id, kept)?;
             }
         }
     }

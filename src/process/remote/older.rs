@@ -8,6 +8,7 @@
 use serde::de::DeserializeOwned;
 
 use crate::deletion::find_continuations;
+use crate::model::Change;
 use crate::model::codec::{encode, key};
 use crate::process::calls::{Call, Reply, Request};
 use crate::process::network::NetworkCall;
@@ -121,6 +122,11 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
                 count => count?,
             };
             Reply::RemoveWithTombstones([patterns, tombstones])
+        }
+        // Such a lock holder records only the episodes that are new.
+        Call::Add(space, id, episodes, at) => {
+            let citation = vec![(Change::Cite(id.clone(), episodes.clone()), *at)];
+            Reply::Add(holder.call(&Call::write(space.clone(), citation.into()))?)
         }
         Call::Candidates(..) => Reply::Candidates(None),
         Call::Continuations(space, ids) => {

@@ -79,14 +79,14 @@ impl Cluster<'_> {
         let settings = self.settings()?;
         let id = id(&self.replica_id()?);
         let Some(old) = settings.get(&id)? else {
-            return settings.cite(&id, [name]).map(drop);
+            return settings.cite_missing(&id, [name]).map(drop);
         };
 
         // A copy has the replica id of its original until the two meet.
         let may_be_copy =
             matches!(self.store.local(), Some(local) if local.writer.identity().is_moved);
         if name != host_name() && !may_be_copy {
-            settings.cite(&id, [name])?;
+            settings.cite_missing(&id, [name])?;
             settings.retract(&id, old.episodes.iter().filter(|old| old.as_str() != name))?;
         }
         Ok(())

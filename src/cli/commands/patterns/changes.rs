@@ -1,6 +1,7 @@
 //! Commands that modify patterns: `observe`, `cite`, `retract` and `remove`.
 
 use std::collections::BTreeSet;
+use std::io::{self, IsTerminal};
 
 use consilience::{ErrorReason, Metadata, Observation, Space, Store};
 use consilience_memory::support::text::preview;
@@ -108,7 +109,12 @@ pub fn observe(options: Observe, cli: &Cli) -> Result<()> {
         observation = observation.vector(embedding);
     }
 
-    space.observe(observation)?;
+    if space.observe_all([observation])? == 0 && io::stderr().is_terminal() {
+        say!(
+            "nothing has changed, so nothing was written. To keep episodes despite a concurrent \
+             removal, use `cite`"
+        );
+    }
     if let Some(warning) = text.and_then(|text| secret_warning(&space, &[id.as_ref()], &text)) {
         say!("{warning}");
     }

@@ -276,5 +276,5 @@ pub fn register(store: &Store, member: &Identity, personal_replica: Option<&str>
 pub fn mark_removed(store: &Store, member: &Member) -> Result<()> {
     let episode = Timestamp::now().to_string();
     let space = store.cluster().settings()?;
-    Ok(space.cite(format!("{REMOVED}{}", member.id), [episode])?)
+    Ok(space.cite_missing(format!("{REMOVED}{}", member.id), [episode])?)
 }

@@ -1,7 +1,7 @@
 //! Per-replica opinions (confidence and strength) and their aggregation.
 //!
 //! Only the newest opinion of each replica counts. Opinions are aggregated into a maximum and an
-//! evidence-weighted mean, in fixed point so that all replicas get identical results.
+//! evidence-weighted mean, in integers so that all replicas get identical results.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,8 @@ use super::invalid::Invalid;
 
 /// The most decimal places that `Ratio::get` tries before falling back to the exact value.
 const DIGITS: i32 = 9;
+/// A mean is computed in units of the last of those places.
+const BILLION: f64 = 1e9;
 
 /// A fixed-point number from 0 to 1, in units of 2^-30. Deterministic on every platform.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
@@ -41,6 +43,12 @@ impl Ratio {
         short
             .find(|short| Self::new(*short) == Ok(self))
             .unwrap_or(exact)
+    }
+
+    /// Returns the decimal that [`Ratio::get`] shows, rounded to billionths.
+    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // 0 to 10^9
+    fn billionths(self) -> u32 {
+        (self.get() * BILLION).round() as u32
     }
 }
 
@@ -141,34 +149,35 @@ impl Opinion {
 pub struct Summary {
     /// The highest value of any replica.
     pub max: f64,
-    /// The evidence-weighted mean, rounded to about 9 digits so that it is bit-identical on all
-    /// replicas.
+    /// The evidence-weighted mean, rounded to 9 decimal places so that it is bit-identical on all
+    /// replicas. It is never above `max`, and equals it if all replicas agree.
     pub mean: f64,
 }
 
 impl Summary {
     /// Aggregates `(ratio, weight)` pairs. Returns `None` if there are none.
     fn of(numbers: impl Iterator<Item = (Ratio, u32)>) -> Option<Self> {
+        let mut min = Ratio::ONE;
         let mut max = Ratio::default();
         let mut sum = 0_u128;
         let mut weights = 0_u128;
         for (ratio, weight) in numbers {
             // Treat weight 0 as 1, so that the mean is defined even if no opinion has evidence.
             let weight = u128::from(weight.max(1));
+            min = min.min(ratio);
             max = max.max(ratio);
-            sum += u128::from(ratio.0) * weight;
+            sum += u128::from(ratio.billionths()) * weight;
             weights += weight;
         }
         if weights == 0 {
             return None;
         }
 
-        let mean = divide_half_to_even(sum, weights);
-        let mean = Ratio(u32::try_from(mean).unwrap_or(Ratio::ONE.0));
-        Some(Self {
-            max: max.get(),
-            mean: mean.get(),
-        })
+        // Some ratios have more than 9 places, so rounding can leave their range.
+        let billionths = u32::try_from(divide_half_to_even(sum, weights)).unwrap_or(u32::MAX);
+        let max = max.get();
+        let mean = (f64::from(billionths) / BILLION).clamp(min.get(), max);
+        Some(Self { max, mean })
     }
 }
 
@@ -227,6 +236,25 @@ mod tests {
         let confidence = summaries(&opinions).0.unwrap();
         assert!((confidence.mean - 0.875).abs() < 1e-12, "{confidence:?}");
         assert!((confidence.max - 1.0).abs() < 1e-12);
+    }
+
+    fn mean(ratios: &[Ratio]) -> f64 {
+        let summary = Summary::of(ratios.iter().map(|ratio| (*ratio, 1))).unwrap();
+        assert!(summary.mean <= summary.max);
+        summary.mean
+    }
+
+    #[test]
+    #[allow(clippy::float_cmp)]
+    fn the_mean_is_that_of_the_decimals() {
+        for (a, b) in itertools::iproduct!(0..=100, 0..=100) {
+            let ratios = [a, b].map(|percent| Ratio::new(f64::from(percent) / 100.0).unwrap());
+            assert_eq!(mean(&ratios), f64::from(a + b) / 200.0);
+        }
+        for units in (1..=Ratio::ONE.0).step_by(99_991) {
+            assert_eq!(mean(&[Ratio(units); 3]), Ratio(units).get());
+            assert!(mean(&[Ratio(units), Ratio(units - 1)]) >= Ratio(units - 1).get());
+        }
     }
 
     #[test]

@@ -50,6 +50,8 @@ pub const FORMATS: [u32; 2] = [1, 3];
 /// The maximum number of events per actor. A store switches to a new actor long before reaching it.
 /// The limit bounds the memory used by event hashes, which take 4 bytes per event.
 pub const EVENTS_MAX: u64 = 1 << 20;
+/// A derived number may be off by this much without an edit, because versions round differently.
+const TOLERANCE: f64 = 1e-8;
 
 /// The first line.
 #[derive(Serialize, Deserialize)]
@@ -287,8 +289,12 @@ impl PatternLine {
             return Err(Invalid::Text("content", "does not match its digest".into()));
         }
 
-        let written = (self.label, self.episodes, self.confidence, self.strength);
-        let is_edited = written != derived_fields(&state.pattern, &state.entries);
+        let (label, episodes, confidence, strength) =
+            derived_fields(&state.pattern, &state.entries);
+        let is_edited = label != self.label
+            || episodes != self.episodes
+            || !are_close(confidence, self.confidence)
+            || !are_close(strength, self.strength);
         Ok((state, is_edited))
     }
 }
@@ -411,6 +417,13 @@ fn derived_fields(
         read.confidence,
         read.strength,
     )
+}
+
+fn are_close(first: Option<Summary>, second: Option<Summary>) -> bool {
+    match (first, second) {
+        (Some(a), Some(b)) => (a.max - b.max).abs().max((a.mean - b.mean).abs()) <= TOLERANCE,
+        (a, b) => a == b,
+    }
 }
 
 fn timestamp(milliseconds: u64) -> jiff::Timestamp {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use consilience::{Field, FieldValue, Pattern, WrittenValue};
+use consilience::{Contribution, Field, FieldValue, Pattern, WrittenValue};
 use consilience_memory::inspect::{Writers, distinct_values, value_json};
 use itertools::Itertools;
 use serde_json::{Value, json};
@@ -62,7 +62,10 @@ pub fn add_authors(row: &mut Value, pattern: &Pattern, writers: &Writers, cli: &
         row["nodes"] = contributions(pattern, writers);
         row["values"] = to_json(&values, writers);
     } else {
-        row["nodes"] = json!(node_lines(&values, writers));
+        // Scripts rely on the lines in a pipe.
+        let mut weighted = pattern.contributions();
+        weighted.retain(|each| each.confidence.is_some() && cli.is_for_terminal());
+        row["nodes"] = json!(node_lines(&values, &weighted, writers));
     }
 }
 
@@ -84,8 +87,13 @@ fn contributions(pattern: &Pattern, writers: &Writers) -> Value {
 }
 
 /// Returns a line for each node, with its confidence, its text, and the values that nodes disagree
-/// on. The other values are in the pattern's own fields.
-fn node_lines(values: &[WrittenValue], writers: &Writers) -> Option<String> {
+/// on. The other values are in the pattern's own fields. The confidences of `weighted` come with
+/// their weight in the mean.
+fn node_lines(
+    values: &[WrittenValue],
+    weighted: &[Contribution],
+    writers: &Writers,
+) -> Option<String> {
     let has_several_authors = !values
         .iter()
         .filter_map(|each| each.replica.as_ref())
@@ -106,10 +114,15 @@ fn node_lines(values: &[WrittenValue], writers: &Writers) -> Option<String> {
             _ => distinct_values(writes, field).len() > 1,
         };
         for each in writes.iter().filter(|_| is_listed || field == Field::Text) {
-            let part = if is_listed {
-                named(&each.value)
-            } else {
-                "the text".into()
+            let opinion = weighted.iter().find(|node| node.replica == each.replica);
+            let part = match opinion.filter(|_| field == Field::Confidence) {
+                Some(opinion) => format!(
+                    "{} with weight {}",
+                    named(&each.value),
+                    opinion.weight.unwrap_or(0).max(1)
+                ),
+                None if is_listed => named(&each.value),
+                None => "the text".into(),
             };
             by_replica
                 .entry(each.replica.as_deref())

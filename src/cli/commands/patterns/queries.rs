@@ -49,8 +49,14 @@ pub fn get(patterns: &[String], exact: Exact, cli: &Cli) -> Result<()> {
             let embedding = pattern.embedding.map(FieldValue::Embedding);
             row["embedding"] = json!(embedding.as_ref().map(value_json));
         }
-        let fields = "pattern label confidence highest_confidence=highest_of_any_node strength dimensions conflict episodes text other_texts metadata nodes";
-        cli.block(fields, &row)?;
+        // Scripts rely on the names in a pipe.
+        let confidences = if cli.is_for_terminal() {
+            "confidence=mean_confidence highest_confidence=max_confidence"
+        } else {
+            "confidence highest_confidence=highest_of_any_node"
+        };
+        let rest = "strength dimensions conflict episodes text other_texts metadata nodes";
+        cli.block(&format!("pattern label {confidences} {rest}"), &row)?;
     }
     Ok(())
 }

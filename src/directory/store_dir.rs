@@ -359,10 +359,13 @@ pub fn with_format_warning<T>(directory: &Path, write: impl FnOnce() -> T) -> T 
 }
 
 /// Warns of an upgrade to [`WARNED_FORMAT`]. A store whose first write needs that format has held
-/// nothing that older nodes or versions could miss.
+/// nothing that older nodes could miss, and one without keys has never had a peer.
 fn warn_if_raised(directory: &Path, previous: u32, current: u32) {
     if previous < WARNED_FORMAT
         && current >= WARNED_FORMAT
+        && ["network.key", "cluster.key"]
+            .iter()
+            .any(|key| directory.join(key).exists())
         && has_write_before_format(&directory.join("log"), WARNED_FORMAT).unwrap_or(true)
     {
         tracing::warn!(

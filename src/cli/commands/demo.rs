@@ -106,7 +106,7 @@ fn run_scenario(program: &[OsString], folder: &Path, cli: &Cli) -> Result<()> {
 
     b.store.maintenance().compact()?;
     c.store.maintenance().compact()?;
-    say!("nodes b and c compact their logs, which drops the events that a has missed");
+    say!("b and c compact their logs, dropping the events that a has missed");
 
     // A node's counters end with its process.
     let mut arrivals = count_arrivals(&[&a])?;
@@ -119,7 +119,7 @@ fn run_scenario(program: &[OsString], folder: &Path, cli: &Cli) -> Result<()> {
     // Data becomes visible just before it is counted.
     a.store.cluster().wait(TIMEOUT)?;
     arrivals += count_arrivals(&[&a, &b, &c])?;
-    say!("Merkle repair: node a compares trees with a peer, and fetches the patterns that differ");
+    say!("Merkle repair: node a fetches only the patterns that differ");
 
     let is_resurrected = (1..REMOVED_PATTERNS).any(|id| {
         a.space
@@ -130,14 +130,20 @@ fn run_scenario(program: &[OsString], folder: &Path, cli: &Cli) -> Result<()> {
         .space
         .get(pattern_id(0))?
         .is_some_and(|pattern| pattern.episodes.len() == 1);
-    say!(
-        "all three nodes converged: {REMOVED_PATTERNS} patterns were removed, and new evidence kept one of them"
-    );
+    say!("converged: of {REMOVED_PATTERNS} removed patterns, a concurrent write has kept one");
 
     let beliefs = c.space.current_beliefs()?;
     let conflicts = CONFLICTS
         .each_ref()
         .map(|conflict| conflict.report(&beliefs));
+    let mut line = dump_line(&c.space, SAME_PATTERN)?;
+    if cli.is_for_terminal()
+        && let Some((start, _)) = line
+            .as_ref()
+            .and_then(|line| line.split_once(",\"strength\""))
+    {
+        line = Some(format!("{start},…}}"));
+    }
     let row = json!({
         "equal": true,
         "removals_kept": !is_resurrected && survived,
@@ -146,7 +152,7 @@ fn run_scenario(program: &[OsString], folder: &Path, cli: &Cli) -> Result<()> {
         "pull_events": arrivals.pull_events,
         "catch_up_patterns": arrivals.catch_up_patterns,
         "conflicts": conflicts,
-        "dump": dump_line(&c.space, SAME_PATTERN)?,
+        "dump": line,
         "root": root.to_string(),
         "seconds": start.elapsed().as_secs_f64(),
     });

@@ -319,6 +319,10 @@ with consilience.open(sys.argv[1], connect=False) as store:
     for number in range(3):
         store["default"].observe("tea", metadata={"cups": number})
 """
+    for name in "alone", "shared":
+        consilience.open(tmp_path / name, connect=False).close()
+        (tmp_path / name / "cluster.key").write_text("0123456789abcdef" * 4)
+
     warning = "older nodes will stop receiving changes"
     assert run(program, tmp_path / "alone").count(warning) == 1
     with consilience.open(tmp_path / "shared", connect=False):

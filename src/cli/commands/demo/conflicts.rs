@@ -51,7 +51,7 @@ pub const CONFLICTS: [Conflict; 3] = [
     },
     Conflict {
         kind: "same pattern",
-        resolution: "both observations are combined",
+        resolution: "both confidences count",
         sides: [
             Side {
                 pattern: SAME_PATTERN,
@@ -104,7 +104,7 @@ impl Conflict {
     pub fn report(&self, beliefs: &Beliefs) -> Value {
         let [a, b] = &self.sides;
         say!(
-            "{} (confidence {} on a, {} on b): {}",
+            "{} (a: {}, b: {}): {}",
             self.kind,
             a.confidence,
             b.confidence,

@@ -517,12 +517,19 @@ fn the_demo_ends_with_converged_nodes() {
 #[test]
 #[ignore = "slow"]
 #[cfg(target_os = "linux")]
-fn the_nodes_of_the_demo_do_not_report_their_peers_in_a_terminal() {
-    let line = format!("'{}' demo", env!("CARGO_BIN_EXE_consilience"));
+fn the_demo_fits_a_terminal_and_its_nodes_do_not_report_their_peers() {
+    let line = format!(
+        "stty cols 80 rows 24; '{}' demo",
+        env!("CARGO_BIN_EXE_consilience")
+    );
     let mut script = crate::command_of("script".as_ref(), Path::new("unused"));
     let output = script.args(["-qec", &line, "/dev/null"]).output().unwrap();
     let story = String::from_utf8(output.stdout).unwrap();
     assert!(story.contains("converged"), "{story}");
+    assert!(
+        story.lines().all(|line| line.chars().count() <= 80),
+        "{story}"
+    );
     for node in ["a", "b", "c"] {
         assert!(
             !story.contains(&format!("consilience: {node} (")),

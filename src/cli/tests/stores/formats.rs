@@ -70,7 +70,8 @@ fn only_the_write_that_needs_format_3_warns() {
         for is_served in [false, true] {
             let store = directory.path().join(format!("{number}-{is_served}"));
             assert_eq!(warnings(&store, &["cite", "rain", "ep-1"]), 0);
-            let _served = is_served.then(|| Served::start(&store, &[]));
+            // Either way, the store has keys from now on.
+            let _served = is_served.then_some(Served::start(&store, &[]));
             assert_eq!(warnings(&store, &["observe", "rain", "--text=wet"]), 0);
             assert_eq!(warnings(&store, write), 1, "{write:?}, served: {is_served}");
             assert_eq!(
@@ -79,6 +80,15 @@ fn only_the_write_that_needs_format_3_warns() {
             );
         }
     }
+}
+
+#[test]
+fn a_store_that_has_never_had_a_peer_does_not_warn() {
+    let store = tempfile::tempdir().unwrap();
+    for (_, write) in WRITES {
+        assert_eq!(warnings(store.path(), write), 0);
+    }
+    assert_eq!(format(store.path()), 3);
 }
 
 #[test]

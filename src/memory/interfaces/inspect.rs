@@ -12,6 +12,10 @@ use crate::support::store::{default_if_offline, saved_peers};
 use crate::sync::backup::recorded_names;
 use crate::sync::sharing::Membership;
 
+/// The digits of a replica id that are shown after an ambiguous name. Named replicas share their
+/// first ones.
+const SHORT_ID_DIGITS: usize = 6;
+
 /// The names of the replicas that have written to a store.
 pub struct Writers {
     own_replica: String,
@@ -66,12 +70,21 @@ impl Writers {
         replica == Some(&self.own_replica)
     }
 
-    /// Describes the author of a change for people.
+    /// Describes the author of a change for people. The end of its id tells it from other
+    /// replicas with the same name.
     pub fn describe(&self, replica: Option<&str>) -> String {
         let is_own = self.is_own(replica);
         match self.name(replica) {
             Some(name) if is_own => format!("this node ({name})"),
             None if is_own => "this node".into(),
+            Some(name) if self.names.values().filter(|each| *each == name).count() > 1 => {
+                let id = replica.unwrap_or_default();
+                format!(
+                    "{name} ({})",
+                    id.get(id.len().saturating_sub(SHORT_ID_DIGITS)..)
+                        .unwrap_or(id)
+                )
+            }
             name => name.or(replica).unwrap_or("unknown").into(),
         }
     }

@@ -114,9 +114,12 @@ fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &C
     } else {
         cli.rows("number=# time replica=node change concurrent_with", rows)?;
     }
+    let current = default_if(ErrorKind::Damaged, space.get(&resolved))?;
     if !cli.json && !cli.is_for_terminal() {
-        let current = default_if(ErrorKind::Damaged, space.get(&resolved))?;
         print_earlier_texts(&changes, current.as_ref(), options, cli)?;
+    }
+    if let Some(current) = &current {
+        report_survivors(&changes, current);
     }
     if partial > 0 {
         let why = "the history is incomplete: some changes are no longer in the log, or arrived as part of a whole pattern";
@@ -128,6 +131,51 @@ fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &C
         say!("{why}{hint}");
     }
     Ok(())
+}
+
+/// Says what remains of the changes that precede the last removal.
+fn report_survivors(changes: &[PastChange], current: &Pattern) {
+    let Some(removal) = changes.iter().rposition(|change| change.is_removal) else {
+        return;
+    };
+    let later = &changes[removal + 1..];
+
+    let mut episodes = current.episodes.clone();
+    let mut fields: BTreeSet<Field> = current
+        .values()
+        .iter()
+        .map(|each| each.value.field())
+        .collect();
+    for change in later {
+        episodes.retain(|episode| !change.episodes.contains(episode));
+        for written in change.values() {
+            fields.remove(&written.value.field());
+        }
+        if change.has_embedding {
+            fields.remove(&Field::Embedding);
+        }
+    }
+
+    let fields = fields.iter().map(|field| format!("the {}", field.name()));
+    let survivors = list_episodes("the citation of", &episodes)
+        .into_iter()
+        .chain(fields)
+        .join("; ");
+    if !survivors.is_empty() {
+        say!(
+            "a removal deletes only the writes that it has seen. This has survived the last one: {}",
+            printable(&survivors)
+        );
+    }
+}
+
+/// Names a few episodes, and counts more.
+fn list_episodes(what: &str, episodes: &BTreeSet<EpisodeId>) -> Option<String> {
+    match episodes.len() {
+        0 => None,
+        1..=3 => Some(format!("{what} {}", episodes.iter().join(", "))),
+        count => Some(format!("{what} {count} episodes")),
+    }
 }
 
 /// Adapts the row of a change to a block, which shows whole values instead of a summary.
@@ -206,15 +254,10 @@ fn print_earlier_texts(
 
 /// Summarizes a change in one line. The episodes and the confidence of a fact are internal.
 fn describe(change: &PastChange, is_fact: bool) -> String {
-    let list = |what: &str, episodes: &BTreeSet<EpisodeId>| match episodes.len() {
-        0 => None,
-        1..=3 => Some(format!("{what} {}", episodes.iter().join(", "))),
-        count => Some(format!("{what} {count} episodes")),
-    };
     let effects = [
         change.is_removal.then(|| "removes the pattern".into()),
-        list("cites", &change.episodes),
-        list("removes", &change.removed),
+        list_episodes("cites", &change.episodes),
+        list_episodes("removes", &change.removed),
     ];
 
     let mut written = BTreeMap::new();

@@ -5,6 +5,7 @@
 //! and spooled to a temporary file before anything is stored.
 
 pub mod backup;
+mod clones;
 mod dump;
 mod lines;
 mod load;

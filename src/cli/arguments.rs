@@ -434,7 +434,7 @@ pub enum Verb {
 
 /// Extra help for `load`, describing the format of observation files.
 const OBSERVATIONS: &str = "\
-With --as-observations, each file contains JSON objects with the fields pattern, episodes and \
+A file of observations contains JSON objects with the fields pattern (or id), episodes and \
 confidence, and optionally text, last_consolidated, space, label, embedding, strength and \
 metadata. If text is present, pattern is the only other required field:
 
@@ -442,7 +442,8 @@ metadata. If text is present, pattern is the only other required field:
 {\"pattern\":\"milk\",\"text\":\"Oat milk, and no sugar.\"}
 
 A file can also be CSV or TSV, with these fields as its columns. Rows with the same pattern add \
-up. Separate episodes with commas or semicolons, and the numbers of an embedding with spaces:
+up. Separate episodes with commas or semicolons, and the numbers of an embedding with spaces, or \
+write them as lists in brackets:
 
 pattern,episodes,confidence,last_consolidated
 tea,ep-1; ep-2,0.8,2026-11-01

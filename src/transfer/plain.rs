@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use unicode_normalization::UnicodeNormalization;
 
@@ -45,7 +46,7 @@ struct Line {
     #[serde(alias = "Space")]
     space: Option<String>,
     #[serde(alias = "Pattern")]
-    pattern: String,
+    pattern: Option<String>,
     #[serde(alias = "Label")]
     label: Option<String>,
     #[serde(alias = "Text")]
@@ -63,6 +64,9 @@ struct Line {
     /// Filled from [`MetadataField`].
     #[serde(skip)]
     metadata: Option<Metadata>,
+    /// These stand in for `pattern` and `episodes`. Beside those, they can hold anything.
+    id: Option<Value>,
+    source_episodes: Option<Value>,
 }
 
 #[derive(Deserialize)]
@@ -110,10 +114,10 @@ impl MetadataField {
     }
 }
 
-/// A line that has either a text, or both episodes and a confidence.
+/// The id of a pattern, and a line that has either a text, or both episodes and a confidence.
 #[derive(Deserialize)]
 #[serde(try_from = "Line")]
-struct CompleteLine(Line);
+struct CompleteLine(String, Line);
 
 #[derive(Deserialize)]
 #[serde(untagged)]
@@ -137,9 +141,11 @@ impl Store {
     /// Each object needs `pattern`, `episodes` and `confidence`, or just `pattern` and `text`. The
     /// optional fields are `last_consolidated`, `space`, `label`, `embedding`, `strength`, `text`
     /// and `metadata`. `last_consolidated` is a timestamp such as `2026-11-01T00:00:00Z`, or Unix
-    /// time in seconds or milliseconds. Other fields are ignored and listed in
-    /// [`Loaded::unknown_fields`], as is `metadata` that is not a JSON object. An object above
-    /// 16 KiB is an error.
+    /// time in seconds or milliseconds. `id` can replace `pattern`, and `source_episodes` can
+    /// replace `episodes`.
+    ///
+    /// Other fields are ignored and listed in [`Loaded::unknown_fields`], as is `metadata` that is
+    /// not a JSON object. An object above 16 KiB is an error.
     ///
     /// The ids of new patterns are normalized to Unicode NFC, so that an id with accents is the
     /// same on every system.
@@ -153,7 +159,7 @@ impl Store {
         let mut spaces = BTreeMap::<SpaceName, Pending>::new();
         while let Some(text) = values.next_value()? {
             let parsed = values.parse_except(&text, &MetadataField::NAMES);
-            let (CompleteLine(mut line), has_metadata) = parsed.map_err(|error| {
+            let (CompleteLine(id, mut line), has_metadata) = parsed.map_err(|error| {
                 let is_dump = serde_json::from_slice::<Header>(&text).is_ok();
                 let what = "this is a dump, not a file of observations";
                 if is_dump { values.error(what) } else { error }
@@ -164,18 +170,25 @@ impl Store {
 
             let name = SpaceName::new(space.or(line.space.as_deref()).unwrap_or("default"));
             let name = name.map_err(|error| values.error(error))?;
-            let pattern = self.normalize_id(&name, &line.pattern);
-            line.pattern = pattern.map_err(|what| values.error(what))?;
+            let id = self.normalize_id(&name, &id);
+            let id = id.map_err(|what| values.error(what))?;
             if line.label.is_none() && line.embedding.is_some() {
                 // An embedding without a label would require disk format 2, which earlier versions
                 // cannot open.
                 let label = self
-                    .existing_pattern(&name, &line.pattern)
+                    .existing_pattern(&name, &id)
                     .and_then(|pattern| pattern.label);
-                line.label = Some(label.map_or(line.pattern.clone(), |label| label.to_string()));
+                line.label = Some(label.map_or(id.clone(), |label| label.to_string()));
             }
 
-            let observation = line.into_observation().map_err(|what| values.error(what))?;
+            for (field, unused) in [("id", &line.id), ("source_episodes", &line.source_episodes)] {
+                values
+                    .unknown_fields
+                    .extend(unused.as_ref().map(|_| field.into()));
+            }
+            let observation = line
+                .into_observation(id)
+                .map_err(|what| values.error(what))?;
             values
                 .unknown_fields
                 .extend(observation.dropped_fields().map(ToOwned::to_owned));
@@ -284,7 +297,14 @@ fn batch_at_start(positions: &[Position], bytes: u64) -> &[Position] {
 impl TryFrom<Line> for CompleteLine {
     type Error = String;
 
-    fn try_from(line: Line) -> Result<Self, String> {
+    fn try_from(mut line: Line) -> Result<Self, String> {
+        let id = line.pattern.take();
+        let id = id.or_else(|| Some(take_if_valid::<Episode>(&mut line.id)?.into_id()));
+        let id = id.ok_or("missing field `pattern`")?;
+        if line.episodes.is_none() {
+            line.episodes = take_if_valid(&mut line.source_episodes);
+        }
+
         let field = match &line {
             Line {
                 text: None,
@@ -296,7 +316,7 @@ impl TryFrom<Line> for CompleteLine {
                 confidence: None,
                 ..
             } => "confidence",
-            _ => return Ok(Self(line)),
+            _ => return Ok(Self(id, line)),
         };
         Err(format!(
             "missing field `{field}` (required unless `text` is set)"
@@ -304,20 +324,26 @@ impl TryFrom<Line> for CompleteLine {
     }
 }
 
+/// Takes the value out of a field if it has the type `T`.
+fn take_if_valid<T: DeserializeOwned>(field: &mut Option<Value>) -> Option<T> {
+    let value = T::deserialize(field.as_ref()?).ok()?;
+    *field = None;
+    Some(value)
+}
+
 impl Line {
-    fn into_observation(self) -> Result<Observation, String> {
+    fn into_observation(self, pattern: String) -> Result<Observation, String> {
         for ratio in [self.confidence, self.strength].into_iter().flatten() {
             // Tolerate rounding errors such as 1.0000001, but reject a value like 1.5, which
             // suggests that the input does not use a scale from 0 to 1.
             if !(-0.001..=1.001).contains(&ratio) {
-                let pattern = self.pattern;
                 return Err(format!(
                     "pattern \"{pattern}\": {ratio} is not between 0 and 1"
                 ));
             }
         }
         Ok(Observation {
-            pattern: self.pattern,
+            pattern,
             episodes: self
                 .episodes
                 .into_iter()

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::Loaded;
+use super::clones::count_hidden_confidences;
 use super::lines::PatternLine;
 use super::parse::{Dump, read_all};
 use super::restore::Restorable;
@@ -244,6 +245,20 @@ impl Dumps<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Counts the patterns in which a load hides a confidence, because the input is from a copy of
+    /// the store that has not been separated.
+    pub fn hidden_confidences(&self) -> Result<usize> {
+        let mut count = 0;
+        for Unit { dump, .. } in &self.units {
+            if !dump.loaded.space.is_internal() {
+                let space = self.store.handle_of(dump.loaded.space.clone());
+                let versions = self.store.versions_of(&space.name)?;
+                count += count_hidden_confidences(&space, &versions, dump, &self.spool)?;
+            }
+        }
+        Ok(count)
     }
 
     /// The erasure requests that are in force.

@@ -4,16 +4,14 @@
 
 use std::fmt::Display;
 use std::io::Read;
-use std::path::{Path, PathBuf};
 
 use consilience::{Dumps, Space};
-use consilience_memory::support::files::display_name;
 use consilience_memory::support::text::bytes;
 use consilience_memory::{Content, refused_secret};
 use serde_json::{Deserializer, Value};
 
-use crate::failure::{Code, Context, Failure, Result, require};
-use crate::ui::input::{BYTE_ORDER_MARK, open_observations};
+use crate::failure::{Code, Failure, Result, require};
+use crate::ui::input::BYTE_ORDER_MARK;
 
 /// The most bytes of observations that one `load` accepts for a shared memory. They are held in
 /// memory between the check and the load.
@@ -54,30 +52,17 @@ pub fn check_dumps(space: &Space, dumps: &Dumps<'_>, is_restore: bool) -> Result
     })
 }
 
-/// Returns the content of files of observations, as JSON. Fails if one is invalid, if `space`
-/// refuses one, or if they are too large.
-pub fn read_observations(space: &Space, paths: &[PathBuf]) -> Result<Vec<Vec<u8>>> {
-    let mut files = Vec::new();
-    let mut remaining = LOAD_MAX;
-    for path in paths {
-        let content = read(open_observations(path)?, path, remaining)?;
-        check_records(space, &content).context(display_name(path))?;
-        remaining -= content.len() as u64;
-        files.push(content);
-    }
-    Ok(files)
-}
-
-fn read(input: impl Read, path: &Path, limit: u64) -> Result<Vec<u8>> {
+/// Returns observations in JSON. Fails if they are invalid, if `space` refuses one, or if they are
+/// too large together with the `earlier_bytes` of other files.
+pub fn read_observations(space: &Space, input: impl Read, earlier_bytes: u64) -> Result<Vec<u8>> {
+    let limit = LOAD_MAX - earlier_bytes;
     let mut content = Vec::new();
-    input
-        .take(limit + 1)
-        .read_to_end(&mut content)
-        .context(display_name(path))?;
+    input.take(limit + 1).read_to_end(&mut content)?;
 
     let max = bytes(LOAD_MAX);
     let why = format!("at most {max} of observations can be loaded into a shared memory at once");
     require(content.len() as u64 <= limit, Code::Invalid, why)?;
+    check_records(space, &content)?;
     Ok(content)
 }
 

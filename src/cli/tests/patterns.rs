@@ -8,6 +8,8 @@ mod filters;
 mod ids;
 mod indexing;
 mod inspection;
+mod lists;
+mod merges;
 mod overwrite;
 mod tables;
 #[cfg(target_os = "linux")]

@@ -7,7 +7,7 @@ mod backups;
 mod claims;
 #[cfg(target_os = "linux")]
 mod clock;
-mod clones;
+pub mod clones;
 mod erase;
 mod file_sync;
 mod files;

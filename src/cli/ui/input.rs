@@ -1,6 +1,8 @@
 //! Reads files and standard input, transparently decoding gzip and UTF-16.
 
 mod cells;
+mod detect;
+mod lists;
 mod table;
 
 use std::fs::File;
@@ -12,7 +14,8 @@ use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::bufread::MultiGzDecoder;
 
-pub use self::table::BYTE_ORDER_MARK;
+pub use self::detect::detect_observations;
+pub use self::table::{BYTE_ORDER_MARK, into_json};
 use super::output::progress;
 use crate::failure::{Code, Context, Failure, Result, require};
 
@@ -44,11 +47,6 @@ pub fn check(path: &Path) -> Result<()> {
 /// Opens a file, or stdin for `-`. Gzip is decompressed and UTF-16 is converted to UTF-8.
 pub fn open(path: &Path) -> Result<Box<dyn BufRead>> {
     open_decoded(path).context(display_name(path))
-}
-
-/// Like [`open`], and converts observations in CSV or TSV to JSON.
-pub fn open_observations(path: &Path) -> Result<Box<dyn BufRead>> {
-    table::into_json(open(path)?).context(display_name(path))
 }
 
 /// Like [`open`], but errors do not name the file.

@@ -1,6 +1,7 @@
 //! The `load` command.
 
 use std::collections::BTreeSet;
+use std::io::{BufRead, Cursor};
 use std::path::{Path, PathBuf};
 
 use consilience::{Deletion, Loaded, Store};
@@ -27,7 +28,7 @@ pub struct Load {
     /// Files to load, or - for stdin. A file is applied only if it is entirely readable
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Read the files as observations in JSON, CSV or TSV instead of dumps (see `help load`)
+    /// Read the files as observations in JSON, CSV or TSV, even if they could be something else
     #[arg(long)]
     as_observations: bool,
     /// Restore patterns, episodes and pins that were removed after the dump was written, on all
@@ -48,10 +49,48 @@ pub struct Load {
     yes: bool,
 }
 
-/// A file that has been read, so that what is loaded is what was checked, even from a pipe.
-enum Checked<'a> {
-    Observations(Vec<u8>),
+/// A file that is about to be stored.
+enum Input<'a> {
+    /// In JSON.
+    Observations(Box<dyn BufRead>),
     Backup(Box<Backup<'a>>),
+}
+
+impl<'a> Input<'a> {
+    fn open(store: &'a Store, path: &Path, options: &Load, cli: &Cli) -> Result<Self> {
+        let name = display_name(path);
+        let mut input = input::open(path)?;
+        let mut is_observations = options.as_observations;
+        if !is_observations && !options.restore && !options.allow_secret {
+            (is_observations, input) = input::detect_observations(input);
+            if is_observations {
+                say!("{name}: this is not a dump, so it is read as observations");
+            }
+        }
+
+        if is_observations {
+            return Ok(Self::Observations(input::into_json(input).context(&name)?));
+        }
+        let backup = read_backup(store, input, &name, cli).context(&name)?;
+        Ok(Self::Backup(Box::new(backup)))
+    }
+
+    fn store(self, store: &Store, name: &str, options: &Load, cli: &Cli) -> Result<Vec<Loaded>> {
+        let (loaded, if_empty) = match self {
+            Self::Observations(mut input) => (
+                store.load_observations(&mut input, cli.space.as_deref())?,
+                "the file is empty",
+            ),
+            Self::Backup(backup) => (
+                load_backup(store, *backup, name, options)?,
+                "there is no space to load",
+            ),
+        };
+        if loaded.is_empty() {
+            say!("{name}: {if_empty}");
+        }
+        Ok(loaded)
+    }
 }
 
 pub fn load(options: &Load, cli: &Cli) -> Result<()> {
@@ -73,29 +112,11 @@ pub fn load(options: &Load, cli: &Cli) -> Result<()> {
     let mut edited = BTreeSet::new();
     let result = options.files.iter().try_for_each(|path| {
         let name = display_name(path);
-        let space = cli.space.as_deref();
-        let loaded = match checked.next() {
-            Some(Checked::Observations(content)) => store
-                .load_observations(&mut content.as_slice(), space)
-                .context(&name)?,
-            None if options.as_observations => store
-                .load_observations(&mut input::open_observations(path)?, space)
-                .context(&name)?,
-            Some(Checked::Backup(backup)) => {
-                load_backup(&store, *backup, &name, options).context(&name)?
-            }
-            None => {
-                let backup = read_backup(&store, path, cli)?;
-                load_backup(&store, backup, &name, options).context(&name)?
-            }
+        let input = match checked.next() {
+            Some(input) => input,
+            None => Input::open(&store, path, options, cli)?,
         };
-
-        if loaded.is_empty() && options.as_observations {
-            say!("{name}: the file is empty");
-        } else if loaded.is_empty() {
-            say!("{name}: there is no space to load");
-        }
-        for mut loaded in loaded {
+        for mut loaded in input.store(&store, &name, options, cli).context(&name)? {
             removed += loaded.removed;
             unknown.append(&mut loaded.unknown_fields);
             edited.append(&mut loaded.edited);
@@ -133,13 +154,18 @@ pub fn load(options: &Load, cli: &Cli) -> Result<()> {
 }
 
 /// Reads a dump. Of several spaces, it leaves out those that were erased or dropped since.
-fn read_backup<'a>(store: &'a Store, path: &Path, cli: &Cli) -> Result<Backup<'a>> {
-    let name = display_name(path);
-    let backup = Backup::read(store, &mut input::open(path)?, cli.space.as_deref());
-    let mut backup = backup.context(&name)?;
+fn read_backup<'a>(
+    store: &'a Store,
+    mut input: Box<dyn BufRead>,
+    name: &str,
+    cli: &Cli,
+) -> Result<Backup<'a>> {
+    let mut backup = Backup::read(store, &mut input, cli.space.as_deref())?;
+    // The progress bar of the input would overwrite a message.
+    drop(input);
 
     let is_chosen = backup.is_of_one_space();
-    for (space, deletion) in backup.deleted_spaces().context(&name)? {
+    for (space, deletion) in backup.deleted_spaces()? {
         let (what, hint) = match deletion {
             Deletion::Erased if is_chosen => {
                 say!(
@@ -160,7 +186,7 @@ fn read_backup<'a>(store: &'a Store, path: &Path, cli: &Cli) -> Result<Backup<'a
             ),
         };
         say!("{name}: skipped the space \"{space}\", which was {what}. {hint}");
-        backup.skip_space(&space).context(&name)?;
+        backup.skip_space(&space)?;
     }
     Ok(backup)
 }
@@ -179,13 +205,24 @@ fn load_backup(
     }
 
     let mut differences = Differences::default();
+    let mut hidden = 0;
     if options.overwrite {
         differences = Differences::review(backup.dumps(), &Writers::read(store)?, options.yes)?;
     } else if options.restore {
         differences = Differences::count(backup.dumps())?;
+    } else {
+        // This is only advice, and a damaged store must still load its backup.
+        hidden = backup.dumps().hidden_confidences().unwrap_or(0);
     }
     let report = backup.load(options.restore)?;
     differences.finish(name)?;
+    if hidden > 0 {
+        say!(
+            "{name}: the dump is from a copy of this store, so the two count as one node. Patterns \
+             that show only the newer of their confidences: {hidden}. To count both, run \
+             `consilience separate` on the copy, and load a new dump of it"
+        );
+    }
     if report.added_pins > 0 {
         say!("{name}: restored pins: {}", report.added_pins);
     }
@@ -214,20 +251,27 @@ fn review_upload<'a>(
     memory: &SharedMemory,
     options: &Load,
     cli: &Cli,
-) -> Result<Vec<Checked<'a>>> {
+) -> Result<Vec<Input<'a>>> {
     let mut checked = Vec::new();
-    if options.as_observations {
-        let contents = upload::read_observations(memory.space(), &options.files)?;
-        checked.extend(contents.into_iter().map(Checked::Observations));
-    } else {
-        for path in &options.files {
-            let backup = read_backup(store, path, cli)?;
-            if !options.allow_secret {
-                upload::check_dumps(memory.space(), backup.dumps(), options.restore)
-                    .context(display_name(path))?;
+    let mut bytes = 0;
+    for path in &options.files {
+        let name = display_name(path);
+        // What is loaded is what was checked, even from a pipe.
+        checked.push(match Input::open(store, path, options, cli)? {
+            Input::Observations(input) => {
+                let content =
+                    upload::read_observations(memory.space(), input, bytes).context(name)?;
+                bytes += content.len() as u64;
+                Input::Observations(Box::new(Cursor::new(content)))
             }
-            checked.push(Checked::Backup(Box::new(backup)));
-        }
+            Input::Backup(backup) => {
+                if !options.allow_secret {
+                    upload::check_dumps(memory.space(), backup.dumps(), options.restore)
+                        .context(name)?;
+                }
+                Input::Backup(backup)
+            }
+        });
     }
 
     let files = options
@@ -237,7 +281,10 @@ fn review_upload<'a>(
         .join(", ");
     let name = selected::name(memory, cli);
     say!("this uploads everything in {files} to all members of the shared memory \"{name}\"");
-    if !options.as_observations {
+    if checked
+        .iter()
+        .any(|input| matches!(input, Input::Backup(_)))
+    {
         list_uploaded_spaces(&checked);
         say!(
             "a dump includes history, such as who wrote what and when, and can include deleted text"
@@ -250,10 +297,10 @@ fn review_upload<'a>(
     Ok(checked)
 }
 
-fn list_uploaded_spaces(files: &[Checked<'_>]) {
+fn list_uploaded_spaces(files: &[Input<'_>]) {
     let mut spaces = BTreeSet::new();
     for file in files {
-        let Checked::Backup(backup) = file else {
+        let Input::Backup(backup) = file else {
             continue;
         };
         for (from, to, _) in backup.dumps().spaces() {

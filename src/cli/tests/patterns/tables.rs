@@ -10,7 +10,7 @@ const CSV: &str = include_str!("../../../../examples/observations.csv");
 const TWIN: &str = include_str!("../../../../examples/observations.jsonl");
 
 /// Loads a file into a new store, and returns its patterns without their authors.
-fn load(content: impl AsRef<[u8]>) -> Vec<Value> {
+pub fn load(content: impl AsRef<[u8]>) -> Vec<Value> {
     let folder = tempfile::tempdir().unwrap();
     let [store, file] = &["store", "file"].map(|name| folder.path().join(name));
     fs::write(file, content).unwrap();
@@ -107,7 +107,7 @@ fn a_doubtful_cell_is_named_and_nothing_is_loaded() {
         ("episodes", "1.23457E+15", "rounded"),
         ("episodes", "#REF!", "formula"),
         ("last_consolidated", "2026110208", "ambiguous"),
-        ("episodes", "['a']", "JSON array"),
+        ("episodes", "['a'", "JSON array"),
         ("metadata", "paid", "JSON object"),
         ("label", "\"open\r\nc;d;e", "quote"),
         ("label", "\"Hi\" she said", "quote"),

@@ -9,6 +9,8 @@ use jiff::Timestamp;
 use jiff::civil::{Date, DateTime};
 use serde_json::{Value, json};
 
+use super::lists;
+
 /// The digits of a Unix time in seconds and in milliseconds, from 2001 to 2286. Another number may
 /// count days, or be a date such as 20261102.
 const UNIX_TIME_DIGITS: [usize; 2] = [10, 13];
@@ -42,17 +44,28 @@ impl Column {
         Self::Metadata,
     ];
 
-    /// Finds a column by its title, whatever the letter case and the separator of its words.
-    pub fn named(title: &str) -> Option<Self> {
+    /// Other titles of columns, which count only in a table without the usual one.
+    const ALIASES: [(&str, Self); 2] = [("id", Self::Pattern), ("source_episodes", Self::Episodes)];
+
+    /// Finds the columns by their titles, whatever the letter case and the separator of words.
+    pub fn named(titles: impl Iterator<Item = impl AsRef<str>>) -> Vec<Option<Self>> {
         let letters = |name: &str| {
             name.trim()
                 .replace([' ', '_', '-', '\u{feff}'], "")
                 .to_lowercase()
         };
-        let title = letters(title);
-        Self::ALL
-            .into_iter()
-            .find(|column| letters(column.name()) == title)
+        let titles = titles.map(|title| letters(title.as_ref())).collect_vec();
+        let mut names = Self::ALL.map(|column| (letters(column.name()), column));
+        for (alias, aliased) in Self::ALIASES {
+            for (name, column) in &mut names {
+                if *column == aliased && !titles.contains(name) {
+                    *name = letters(alias);
+                }
+            }
+        }
+
+        let find = |title: &String| names.iter().find(|(name, _)| name == title);
+        titles.iter().map(|title| Some(find(title)?.1)).collect()
     }
 
     /// Returns the name of the field in JSON.
@@ -72,7 +85,7 @@ impl Column {
     }
 }
 
-/// Converts a cell that is not blank to the JSON value of its field.
+/// Converts a cell that is not blank to the JSON value of its field, which is null if it has none.
 pub fn parse(column: Column, cell: &str) -> Result<Value, String> {
     let trimmed = cell.trim();
     let checked = match column {
@@ -128,37 +141,69 @@ fn ratio(cell: &str) -> Result<Value, String> {
     }
 }
 
+/// An empty list is no embedding.
 fn embedding(cell: &str) -> Result<Value, String> {
-    let in_brackets = cell
-        .strip_prefix('[')
-        .and_then(|rest| rest.strip_suffix(']'));
-    let words = in_brackets
-        .unwrap_or(cell)
-        .split(|c: char| c == ';' || c.is_whitespace());
-    let mut words = words.filter(|word| !word.is_empty()).collect_vec();
+    let is_enclosed = !matches!(lists::read(cell), Ok(None));
+    let inner = if is_enclosed {
+        cell.trim_matches(['[', ']', '{', '}', '(', ')'])
+    } else {
+        cell
+    };
+    let words = inner.split(|c: char| c == ';' || c.is_whitespace());
+    let words = words.filter(|word| !word.is_empty()).collect_vec();
 
     // A comma between two digits either separates two numbers, or is the decimal mark of one.
     let has_inner_comma = words
         .iter()
         .any(|word| word.trim_matches(',').contains(','));
     let has_outer_comma = words.iter().any(|word| word.trim_matches(',') != *word);
-    if !has_inner_comma || words.len() == 1 && (in_brackets.is_some() || cell.contains('.')) {
-        words = words
-            .iter()
-            .flat_map(|word| word.trim_matches(',').split(','))
-            .collect();
-    } else if words.len() == 1 || has_outer_comma || cell.contains('.') {
-        let why = "is ambiguous, because a comma may be a decimal mark: separate the numbers \
-                   with spaces";
-        return Err(rejection(cell, why));
+    let mut text = cell.replace(';', " ");
+    if has_inner_comma && !(words.len() == 1 && (is_enclosed || cell.contains('.'))) {
+        if words.len() == 1 || has_outer_comma || cell.contains('.') {
+            let why = "is ambiguous, because a comma may be a decimal mark: separate the numbers \
+                       with spaces";
+            return Err(rejection(cell, why));
+        }
+        text = text.replace(',', ".");
     }
-    let numbers = words.into_iter();
-    numbers
+
+    let list = match lists::read(&text) {
+        Ok(None) => lists::read(&format!("[{}]", text.trim_matches(','))),
+        list => list,
+    };
+    let items = list.map_err(|why| rejection(cell, why))?;
+    let items = items.ok_or_else(|| rejection(cell, "is not a list of numbers"))?;
+    let numbers = items.iter().flat_map(|item| item.text.split_whitespace());
+    let numbers: Vec<f64> = numbers
         .map(|word| decimal(word).ok_or_else(|| rejection(word, "is not a number")))
-        .collect()
+        .try_collect()?;
+    Ok(json!((!numbers.is_empty()).then_some(numbers)))
 }
 
 fn episodes(cell: &str) -> Result<Value, String> {
+    let ids = match lists::read(cell).map_err(|why| rejection(cell, why))? {
+        Some(items) => items.into_iter().map(listed_id).try_collect()?,
+        None => separated_ids(cell)?,
+    };
+    for id in &ids {
+        EpisodeId::new(intact_id(id)?).map_err(|error| error.to_string())?;
+    }
+    Ok(ids.into())
+}
+
+/// Fails for a number with a fraction, which is what pandas makes of integers beside a gap.
+fn listed_id(item: lists::Item) -> Result<String, String> {
+    if !item.is_quoted && item.text.contains('.') && decimal(&item.text).is_some() {
+        return Err(rejection(
+            &item.text,
+            "is a number with a fraction: put an id in quotes",
+        ));
+    }
+    Ok(item.text)
+}
+
+/// Reads ids without brackets around them.
+fn separated_ids(cell: &str) -> Result<Vec<String>, String> {
     let has_thousands = cell.split(',').skip(1).all(|digits| digits.len() == 3)
         && cell
             .bytes()
@@ -168,26 +213,16 @@ fn episodes(cell: &str) -> Result<Value, String> {
                    put a space after it";
         return Err(rejection(cell, why));
     }
-    let ids = if cell.starts_with('[') {
-        json_ids(cell).ok_or_else(|| rejection(cell, "is not a JSON array of ids"))?
-    } else {
-        let ids = cell.split([',', ';', '\n']).map(str::trim);
-        ids.filter(|id| !id.is_empty()).map(Into::into).collect()
-    };
-    for id in &ids {
-        EpisodeId::new(intact_id(id)?).map_err(|error| error.to_string())?;
-    }
-    Ok(ids.into())
-}
 
-fn json_ids(cell: &str) -> Option<Vec<String>> {
-    let values: Vec<Value> = serde_json::from_str(cell).ok()?;
-    let ids = values.into_iter().map(|value| match value {
-        Value::String(id) => Some(id),
-        Value::Number(id) if !id.is_f64() => Some(id.to_string()),
-        _ => None,
-    });
-    ids.collect()
+    let ids = cell.split([',', ';', '\n']).map(str::trim);
+    let ids = ids.filter(|id| !id.is_empty()).collect_vec();
+    if lists::is_broken(&ids) {
+        return Err(rejection(
+            cell,
+            "is part of a list, or a list in an unknown form: write it as a JSON array",
+        ));
+    }
+    Ok(ids.into_iter().map(Into::into).collect())
 }
 
 fn time(cell: &str) -> Result<Value, String> {

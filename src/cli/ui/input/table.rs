@@ -49,6 +49,12 @@ pub fn into_json(mut input: Box<dyn BufRead>) -> Result<Box<dyn BufRead>> {
     Ok(Box::new(Cursor::new(lines)))
 }
 
+/// Whether the start of a file has the header of a table of observations.
+pub fn has_header(start: &[u8]) -> bool {
+    first_token(start) != Some(b'{')
+        && find_delimiter(&start[..start.len().min(HEADER_BYTES)]).is_ok()
+}
+
 /// Returns the first byte that cannot precede the first object of a JSON file.
 fn first_token(content: &[u8]) -> Option<u8> {
     let content = content.strip_prefix(BYTE_ORDER_MARK).unwrap_or(content);
@@ -188,6 +194,7 @@ impl Observation {
             str::from_utf8(cell).map_err(|_| "not valid UTF-8; save the file as CSV UTF-8")?;
         match (column, cells::parse(column, cell)?) {
             (Column::Episodes, Value::Array(episodes)) => self.episodes = episodes,
+            (_, Value::Null) => {}
             (_, value) => _ = self.fields.insert(column, value.to_string()),
         }
         Ok(())
@@ -240,9 +247,7 @@ struct Row<'a> {
 impl Row<'_> {
     /// Reads the cells as the names of columns.
     fn columns(&self) -> impl Iterator<Item = Option<Column>> {
-        self.cells
-            .iter()
-            .map(|cell| Column::named(&String::from_utf8_lossy(cell)))
+        Column::named(self.cells.iter().map(String::from_utf8_lossy)).into_iter()
     }
 
     fn is_header(&self) -> bool {

@@ -1,0 +1,64 @@
+//! Tells a file of observations from a dump, by its start.
+
+use std::io::{self, BufRead, BufReader, Cursor, Read};
+
+use serde_json::{Deserializer, Map, Value};
+
+use super::table;
+
+/// The first observation must fit into this many bytes.
+const DETECTION_BYTES: u64 = 1024 * 1024;
+/// Each row that a command prints for a pattern has one of these. Loading such rows would make the
+/// confidences of other nodes this node's own.
+const OUTPUT_FIELDS: [&str; 4] = ["highest_confidence", "concurrent_with", "events", "about"];
+
+/// Returns whether the input can only be observations, and the whole input.
+pub fn detect_observations(mut input: Box<dyn BufRead>) -> (bool, Box<dyn BufRead>) {
+    let mut start = Vec::new();
+    if let Err(error) = input.by_ref().take(DETECTION_BYTES).read_to_end(&mut start) {
+        // The reader of dumps says how much of an incomplete one is left.
+        return (
+            false,
+            Box::new(Cursor::new(start).chain(BufReader::new(Failing(Some(error))))),
+        );
+    }
+
+    let text = String::from_utf8_lossy(&start);
+    let is_observations = if text.contains("{\"dump\":") || text.contains("\"events\":[{\"event\":")
+    {
+        false
+    } else {
+        let json =
+            text.trim_start_matches(|c: char| c.is_whitespace() || c == '[' || c == '\u{feff}');
+        match Deserializer::from_str(json)
+            .into_iter::<Map<String, Value>>()
+            .next()
+        {
+            Some(Ok(first)) => is_observation(&first),
+            _ => table::has_header(&start),
+        }
+    };
+    (is_observations, Box::new(Cursor::new(start).chain(input)))
+}
+
+/// Whether an object has the fields of an observation, and none that only our output has.
+fn is_observation(object: &Map<String, Value>) -> bool {
+    let has = |names: &[&str]| {
+        let mut fields = object.iter().filter(|(_, value)| !value.is_null());
+        fields.any(|(field, _)| names.iter().any(|name| field.eq_ignore_ascii_case(name)))
+    };
+    has(&["pattern", "id"])
+        && (has(&["text"]) || has(&["episodes", "source_episodes"]) && has(&["confidence"]))
+        && !OUTPUT_FIELDS
+            .iter()
+            .any(|field| object.contains_key(*field))
+}
+
+/// A reader that returns an error once.
+struct Failing(Option<io::Error>);
+
+impl Read for Failing {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        self.0.take().map_or(Ok(0), Err)
+    }
+}

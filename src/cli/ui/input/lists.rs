@@ -1,0 +1,178 @@
+//! Reads a list in one cell, as JSON, Python, numpy, PostgreSQL and DuckDB write it.
+//!
+//! A cell is a list only if one matching pair of brackets encloses it. Commas separate the items.
+//! So do spaces, after a quoted item and between numbers, because numpy writes no commas. A list
+//! that has lost anything is an error.
+
+/// An item of a list, without its quotes and escapes.
+pub struct Item {
+    pub text: String,
+    pub is_quoted: bool,
+}
+
+/// What is wrong with a list. It continues a sentence about the cell.
+type Problem = &'static str;
+
+const BRACKETS: [(char, char); 3] = [('[', ']'), ('{', '}'), ('(', ')')];
+/// Python's empty sets, and the missing list in PostgreSQL's text format.
+const EMPTY_LISTS: [&str; 3] = ["set()", "frozenset()", "\\N"];
+const MISSING_VALUES: [&str; 6] = ["NULL", "null", "None", "nan", "NaN", "<NA>"];
+const MALFORMED: Problem = "is not a valid list: write it as a JSON array";
+
+/// Returns the items of a trimmed cell, or `None` if it is not a list.
+pub fn read(cell: &str) -> Result<Option<Vec<Item>>, Problem> {
+    if EMPTY_LISTS.contains(&cell) {
+        return Ok(Some(Vec::new()));
+    }
+    let frozen = cell
+        .strip_prefix("frozenset(")
+        .and_then(|rest| rest.strip_suffix(')'));
+    let cell = frozen.unwrap_or(cell);
+    let encloses = |(open, close): &(char, char)| cell.starts_with(*open) && cell.ends_with(*close);
+    let Some(brackets) = BRACKETS.into_iter().find(encloses) else {
+        return Ok(None);
+    };
+
+    let mut items = Vec::new();
+    let mut rest = cell[1..].trim_start();
+    while !rest.starts_with(brackets.1) {
+        if rest.is_empty() {
+            return Ok(None);
+        }
+        let item;
+        (item, rest) = next_item(rest, brackets)?;
+        items.push(item);
+        rest = rest.trim_start();
+        rest = rest.strip_prefix(',').unwrap_or(rest).trim_start();
+    }
+    if rest.len() > 1 {
+        return Ok(None);
+    }
+
+    if let [only] = &items[..]
+        && !only.is_quoted
+        && only
+            .text
+            .split_whitespace()
+            .all(|word| word == "..." || word.parse::<f64>().is_ok())
+    {
+        items = only.text.split_whitespace().map(bare).collect();
+    }
+    items.iter().try_for_each(|item| check(item, brackets.0))?;
+    Ok(Some(items))
+}
+
+/// Whether the comma-separated parts of a cell that is no list are the pieces of one.
+pub fn is_broken(parts: &[&str]) -> bool {
+    let has_quoted_item = |part: &&str| ["['", "{'", "('"].iter().any(|start| part.contains(start));
+    let is_unbalanced = |part: &&str| {
+        let mut pairs = BRACKETS.iter();
+        pairs.any(|(open, close)| part.matches(*open).count() != part.matches(*close).count())
+    };
+    match parts {
+        [first, ..] if first.starts_with('[') => parts.iter().any(is_unbalanced),
+        [first, _, ..] if first.starts_with(['{', '(']) => parts.iter().any(is_unbalanced),
+        _ => {
+            parts.len() > 1
+                && parts
+                    .iter()
+                    .any(|part| has_quoted_item(part) && is_unbalanced(part))
+        }
+    }
+}
+
+fn bare(text: &str) -> Item {
+    Item {
+        text: text.trim().into(),
+        is_quoted: false,
+    }
+}
+
+/// Reads the item at the start of `text`, and returns what follows it.
+fn next_item(text: &str, (open, close): (char, char)) -> Result<(Item, &str), Problem> {
+    // A list of numpy's scalars has items such as `np.float32(0.5)`.
+    if let Some((kind, wrapped)) = text
+        .strip_prefix("np.")
+        .and_then(|rest| rest.split_once('('))
+        && kind.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+        && !wrapped.starts_with("np.")
+    {
+        let (item, rest) = next_item(wrapped, ('(', ')'))?;
+        return Ok((item, rest.strip_prefix(')').ok_or(MALFORMED)?));
+    }
+
+    if text.starts_with(['"', '\'']) {
+        let (text, rest) = unquote(text).ok_or(MALFORMED)?;
+        if !rest.starts_with(|c: char| c == ',' || c == close || c.is_whitespace()) {
+            return Err(MALFORMED);
+        }
+        let is_quoted = true;
+        return Ok((Item { text, is_quoted }, rest));
+    }
+
+    let mut depth = 0_usize;
+    let end = text.find(|c: char| {
+        let is_end = depth == 0 && (c == ',' || c == close);
+        depth = (depth + usize::from(c == open)).saturating_sub(usize::from(c == close));
+        is_end
+    });
+    let (item, rest) = text.split_at(end.unwrap_or(text.len()));
+    Ok((bare(item), rest))
+}
+
+/// Reads the quoted text at the start of `text`, and returns what follows it.
+fn unquote(text: &str) -> Option<(String, &str)> {
+    let mut json = serde_json::Deserializer::from_str(text).into_iter::<String>();
+    if let Some(Ok(unquoted)) = json.next() {
+        return Some((unquoted, &text[json.byte_offset()..]));
+    }
+
+    let mut chars = text.chars();
+    let quote = chars.next()?;
+    let mut unquoted = String::new();
+    loop {
+        unquoted.push(match chars.next()? {
+            c if c == quote => return Some((unquoted, chars.as_str())),
+            '\\' => unescape(&mut chars)?,
+            c => c,
+        });
+    }
+}
+
+/// Reads what follows a backslash.
+fn unescape(chars: &mut std::str::Chars<'_>) -> Option<char> {
+    let digits = match chars.next()? {
+        'n' => return Some('\n'),
+        'r' => return Some('\r'),
+        't' => return Some('\t'),
+        c @ ('\\' | '\'' | '"') => return Some(c),
+        'x' => 2,
+        'u' => 4,
+        'U' => 8,
+        _ => return None,
+    };
+    let code: String = chars.take(digits).collect();
+    char::from_u32(u32::from_str_radix(&code, 16).ok()?)
+}
+
+/// Fails for an item without quotes that stands for something else than its text.
+fn check(item: &Item, open: char) -> Result<(), Problem> {
+    let text = item.text.as_str();
+    if item.is_quoted {
+        Ok(())
+    } else if text
+        .split_whitespace()
+        .any(|word| word == "..." || word == "…")
+    {
+        Err("is abbreviated: export the whole list, in numpy with tolist()")
+    } else if text.is_empty() || MISSING_VALUES.contains(&text) {
+        Err("has a missing value: remove it from the list")
+    } else if text.starts_with('{') || open != '{' && text.starts_with(['[', '(']) {
+        // PostgreSQL quotes only braces.
+        Err("is a list of lists: flatten it")
+    } else if open != '{' && text.contains(['\'', '"']) {
+        Err(MALFORMED)
+    } else {
+        Ok(())
+    }
+}

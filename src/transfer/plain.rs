@@ -64,7 +64,7 @@ struct Line {
     /// Filled from [`MetadataField`].
     #[serde(skip)]
     metadata: Option<Metadata>,
-    /// These stand in for `pattern` and `episodes`. Beside those, they can hold anything.
+    /// These stand in for `pattern` and `episodes`. Beside those, they are ignored.
     id: Option<Value>,
     source_episodes: Option<Value>,
 }
@@ -298,11 +298,16 @@ impl TryFrom<Line> for CompleteLine {
     type Error = String;
 
     fn try_from(mut line: Line) -> Result<Self, String> {
+        let has_pattern = line.pattern.is_some();
         let id = line.pattern.take();
         let id = id.or_else(|| Some(take_if_valid::<Episode>(&mut line.id)?.into_id()));
         let id = id.ok_or("missing field `pattern`")?;
         if line.episodes.is_none() {
             line.episodes = take_if_valid(&mut line.source_episodes);
+            // Earlier versions accept and ignore any value in a line with `pattern`.
+            if line.source_episodes.is_some() && !has_pattern {
+                return Err("`source_episodes` must be an array of strings or integers".into());
+            }
         }
 
         let field = match &line {

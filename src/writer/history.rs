@@ -47,6 +47,7 @@ pub struct PastChange {
     pub label: Option<Label>,
     /// Indexes of earlier changes in the list that are concurrent with this one and overlap it.
     /// Had its replica received them first, this change would have replaced something they wrote.
+    /// A removal is listed if this change replaces a write that the removal had already taken.
     /// A change that arrived in a catch-up lists all the changes that its sender did not have.
     pub concurrent: Vec<usize>,
     /// Whether the change was compacted out of the log, or arrived merged into a pattern's state
@@ -198,6 +199,9 @@ struct History {
     original_dots: BTreeMap<Dot, Dot>,
     /// The events whose entries the scanned changes remove, fully or in part.
     replaced: BTreeSet<Dot>,
+    /// The index of the removal that has taken each entry. A write that replaces such an entry had
+    /// not seen that removal.
+    removals: BTreeMap<Dot, usize>,
 }
 
 impl History {
@@ -221,9 +225,16 @@ impl History {
         self.add_contents(id, contents);
         let mut change = PastChange::new(&writes);
         change.is_removal = writes.is_empty() && self.is_removal(&removes);
+        let number = self.changes.len();
+        let mut unseen_removals = BTreeSet::new();
         for (old, Removed { parts, .. }) in removes {
             let original = self.original_dots.get(&old).unwrap_or(&old).clone();
             change.removed.extend(self.remove(&original, &parts));
+            if change.is_removal {
+                self.removals.insert(original, number);
+            } else if !writes.is_empty() {
+                unseen_removals.extend(self.removals.get(&original).copied());
+            }
             self.replaced.insert(old);
         }
 
@@ -233,8 +244,8 @@ impl History {
             .removed
             .retain(|episode| !writes.episodes.contains(episode));
         change.concurrent = self.overlapping(dot.actor, &writes);
+        change.concurrent.extend(unseen_removals);
 
-        let number = self.changes.len();
         self.changes
             .push((change, dot.clone(), text_and_metadata(&writes).collect()));
         for episode in &writes.episodes {

@@ -368,7 +368,7 @@ fn a_manual_confirmation_survives_a_concurrent_removal() {
 
     spaces[0].cite("p", ["1"]).unwrap();
     let root = spaces[0].replication().root().unwrap();
-    spaces[0].cite("p", ["1"]).unwrap();
+    spaces[0].cite_missing("p", ["1"]).unwrap();
     assert_eq!(spaces[0].replication().root().unwrap(), root, "nothing new");
 
     assert!(spaces[1].remove("p").unwrap());

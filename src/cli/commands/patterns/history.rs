@@ -133,12 +133,13 @@ fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &C
     Ok(())
 }
 
-/// Says what remains of the changes that precede the last removal.
+/// Says what remains of the changes that the last removal had not seen.
 fn report_survivors(changes: &[PastChange], current: &Pattern) {
     let Some(removal) = changes.iter().rposition(|change| change.is_removal) else {
         return;
     };
-    let later = &changes[removal + 1..];
+    let later = changes[removal + 1..].iter();
+    let later = later.filter(|change| !change.concurrent.contains(&removal));
 
     let mut episodes = current.episodes.clone();
     let mut fields: BTreeSet<Field> = current

@@ -92,6 +92,10 @@ fn brackets_make_a_list_only_if_one_pair_encloses_the_cell() {
         ("(a) and (b)", json!(["(a) and (b)"])),
         ("[a], [b]", json!(["[a]", "[b]"])),
         ("(draft) a; b (old)", json!(["(draft) a", "b (old)"])),
+        ("(draft)", json!(["(draft)"])),
+        ("('t Hooft), (b)", json!(["('t Hooft)", "(b)"])),
+        ("(1) intro; 2) body", json!(["(1) intro", "2) body"])),
+        ("{1.2,1.10}", json!(["1.10", "1.2"])),
         ("[1 2]", json!(["1", "2"])),
         ("['a]', 'b']", json!(["a]", "b"])),
         (r#"["\ud83c\udf75", 7]"#, json!(["7", "🍵"])),
@@ -112,6 +116,8 @@ fn brackets_make_a_list_only_if_one_pair_encloses_the_cell() {
         "{'a': 1}",
         "[0:1]={a,b}",
         "[a,,b]",
+        "[a; b]",
+        "['a'],['b']",
         "array(['a', 'b'])",
         "['a', 'b]",
     ] {
@@ -135,6 +141,15 @@ fn id_and_source_episodes_count_only_without_the_usual_fields() {
             "{content}"
         );
     }
+
+    let folder = tempfile::tempdir().unwrap();
+    let [store, file] = &["store", "file"].map(|name| folder.path().join(name));
+    fs::write(
+        file,
+        r#"{"id": 7, "source_episodes": "a,b", "text": "tea", "about": "Ada"}"#,
+    )
+    .unwrap();
+    assert!(fails(store, 14, &["load", file.to_str().unwrap()]).contains("must be an array"));
 }
 
 #[test]

@@ -109,6 +109,14 @@ fn history_says_what_has_survived_a_removal() {
         said.ends_with("survived the last one: the citation of e2\n"),
         "{said}"
     );
+
+    // This time the write arrives after the removal.
+    send(a, b);
+    run(b, "cite tea e3");
+    run(a, "remove tea");
+    send(b, a);
+    assert!(fails(a, 0, &["history", "tea"]).ends_with("the citation of e3\n"));
+
     run(a, "remove tea");
     run(
         a,

@@ -191,15 +191,23 @@ fn episodes(cell: &str) -> Result<Value, String> {
     Ok(ids.into())
 }
 
-/// Fails for a number with a fraction, which is what pandas makes of integers beside a gap.
+/// Fails for an item without quotes that is probably not the id.
 fn listed_id(item: lists::Item) -> Result<String, String> {
-    if !item.is_quoted && item.text.contains('.') && decimal(&item.text).is_some() {
+    let lists::Item { text, is_quoted } = item;
+    // This is what pandas makes of integers beside a gap.
+    let is_float =
+        text.contains('.') && matches!(decimal(&text), Some(number) if number.fract() == 0.0);
+    if !is_quoted && is_float {
         return Err(rejection(
-            &item.text,
-            "is a number with a fraction: put an id in quotes",
+            &text,
+            "may be an integer that has become a float: put the id in quotes",
         ));
     }
-    Ok(item.text)
+    if !is_quoted && text.contains(';') {
+        let why = "is ambiguous, because it may be several ids: use commas, or put it in quotes";
+        return Err(rejection(&text, why));
+    }
+    Ok(text)
 }
 
 /// Reads ids without brackets around them.

@@ -2,15 +2,16 @@
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
+use consilience_memory::Kind;
 use serde_json::{Deserializer, Map, Value};
 
 use super::table;
 
 /// The first observation must fit into this many bytes.
 const DETECTION_BYTES: u64 = 1024 * 1024;
-/// Each row that a command prints for a pattern has one of these. Loading such rows would make the
+/// The rows that commands print for patterns have one of these. Loading such rows would make the
 /// confidences of other nodes this node's own.
-const OUTPUT_FIELDS: [&str; 4] = ["highest_confidence", "concurrent_with", "events", "about"];
+const OUTPUT_FIELDS: [&str; 3] = ["highest_confidence", "concurrent_with", "events"];
 
 /// Returns whether the input can only be observations, and the whole input.
 pub fn detect_observations(mut input: Box<dyn BufRead>) -> (bool, Box<dyn BufRead>) {
@@ -47,7 +48,10 @@ fn is_observation(object: &Map<String, Value>) -> bool {
         let mut fields = object.iter().filter(|(_, value)| !value.is_null());
         fields.any(|(field, _)| names.iter().any(|name| field.eq_ignore_ascii_case(name)))
     };
+    let id = object.get("pattern").and_then(Value::as_str);
+    let is_fact_row = has(&["about"]) && id.and_then(Kind::of_id).is_some();
     has(&["pattern", "id"])
+        && !is_fact_row
         && (has(&["text"]) || has(&["episodes", "source_episodes"]) && has(&["confidence"]))
         && !OUTPUT_FIELDS
             .iter()

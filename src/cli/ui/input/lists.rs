@@ -33,21 +33,15 @@ pub fn read(cell: &str) -> Result<Option<Vec<Item>>, Problem> {
         return Ok(None);
     };
 
-    let mut items = Vec::new();
-    let mut rest = cell[1..].trim_start();
-    while !rest.starts_with(brackets.1) {
-        if rest.is_empty() {
-            return Ok(None);
-        }
-        let item;
-        (item, rest) = next_item(rest, brackets)?;
-        items.push(item);
-        rest = rest.trim_start();
-        rest = rest.strip_prefix(',').unwrap_or(rest).trim_start();
-    }
-    if rest.len() > 1 {
+    // Python's tuples have a comma, unless they are empty.
+    if brackets.0 == '(' && cell != "()" && !cell.contains(',') {
         return Ok(None);
     }
+    let mut items = match split(&cell[1..], brackets) {
+        Ok(Some(items)) => items,
+        Err(problem) if !closes_early(cell, brackets) => return Err(problem),
+        _ => return Ok(None),
+    };
 
     if let [only] = &items[..]
         && !only.is_quoted
@@ -62,6 +56,29 @@ pub fn read(cell: &str) -> Result<Option<Vec<Item>>, Problem> {
     Ok(Some(items))
 }
 
+/// Reads the items after an opening bracket. Returns `None` unless its match ends the text.
+fn split(text: &str, brackets: (char, char)) -> Result<Option<Vec<Item>>, Problem> {
+    let mut items = Vec::new();
+    let mut rest = text.trim_start();
+    while !rest.is_empty() && !rest.starts_with(brackets.1) {
+        let item;
+        (item, rest) = next_item(rest, brackets)?;
+        items.push(item);
+        rest = rest.trim_start();
+        rest = rest.strip_prefix(',').unwrap_or(rest).trim_start();
+    }
+    Ok((rest.len() == 1).then_some(items))
+}
+
+/// Whether the first bracket of a cell has its match before the last, if quotes mean nothing.
+fn closes_early(cell: &str, (open, close): (char, char)) -> bool {
+    let mut depth = 1;
+    cell[1..cell.len() - 1].chars().any(|c| {
+        depth += i32::from(c == open) - i32::from(c == close);
+        depth == 0
+    })
+}
+
 /// Whether the comma-separated parts of a cell that is no list are the pieces of one.
 pub fn is_broken(parts: &[&str]) -> bool {
     let has_quoted_item = |part: &&str| ["['", "{'", "('"].iter().any(|start| part.contains(start));
@@ -70,8 +87,10 @@ pub fn is_broken(parts: &[&str]) -> bool {
         pairs.any(|(open, close)| part.matches(*open).count() != part.matches(*close).count())
     };
     match parts {
-        [first, ..] if first.starts_with('[') => parts.iter().any(is_unbalanced),
-        [first, _, ..] if first.starts_with(['{', '(']) => parts.iter().any(is_unbalanced),
+        [first, ..] if first.starts_with('[') => {
+            is_unbalanced(first) || first[1..].starts_with(['"', '\''])
+        }
+        [first, _, ..] if first.starts_with(['{', '(']) => is_unbalanced(first),
         _ => {
             parts.len() > 1
                 && parts

@@ -22,7 +22,9 @@ ROWS = [
     ("awkward", AWKWARD, 0.5, [number / 4 for number in range(40)]),
 ]
 COLUMNS = ["pattern", "episodes", "confidence", "embedding"]
-TABLE = "create temporary table t (pattern text, episodes text[], confidence real, embedding real[])"
+TABLE = (
+    "create temporary table t (pattern text, episodes text[], confidence real, embedding real[])"
+)
 
 
 def with_pandas(name: str, episodes: Callable[..., object], numbers: Callable[..., object]) -> None:

@@ -9,6 +9,7 @@ use crate::{allocated, assert_growth, exclusive};
 
 /// A write rewrites the head of the pattern, which has the opinions of all nodes.
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn writing_an_opinion_is_at_most_linear_in_the_nodes() {
     let _guard = exclusive();
     assert_growth(100, 10, |nodes| {

@@ -336,6 +336,7 @@ fn run(seed: u64) -> Result {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn blocks_equal_plain_entries_after_random_changes_and_power_cuts() {
     for seed in seeds(4, 200) {
         run(seed).unwrap();
@@ -343,6 +344,7 @@ fn blocks_equal_plain_entries_after_random_changes_and_power_cuts() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn the_random_changes_catch_a_planted_bug_in_each_rule_of_recovery() {
     for (rule, symptom) in [
         (Rule::BlocksFirst, "had to be rebuilt"),

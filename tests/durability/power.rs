@@ -111,6 +111,7 @@ fn write_during_a_rewrite(folder: &str) {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_power_cut_during_a_rewrite_loses_nothing() {
     if let Some(folder) = child::input() {
         return write_during_a_rewrite(&folder);

@@ -122,6 +122,7 @@ fn history(space: &SpaceName) -> (TemporaryFiles, Vec<CrashingIndex>, Digest) {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_read_error_during_recovery_loses_nothing() {
     let space = SpaceName::new("space").unwrap();
     let (files, indexes, root) = history(&space);
@@ -250,6 +251,7 @@ fn a_read_error_does_not_discard_an_index_that_has_what_the_log_has_lost() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_read_error_during_a_sync_or_a_compaction_loses_nothing() {
     let space = SpaceName::new("space").unwrap();
     let mut peer = replica(2);

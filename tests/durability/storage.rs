@@ -766,6 +766,7 @@ fn a_damaged_log_without_its_index_deletes_nothing_elsewhere() {
 /// If a peer has all the data, a damaged log without an index loses nothing, whether the patterns
 /// arrived as events or through a catch-up.
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_peer_restores_a_damaged_log_without_its_index() {
     for is_catch_up in [false, true] {
         let folder = tempfile::tempdir().unwrap();

@@ -108,11 +108,13 @@ fn check_all(api: Api) {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn tenants_show_every_meaning_after_a_sync() {
     check_all(Api::Tenant);
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn feeds_show_every_meaning_after_their_next_report() {
     check_all(Api::Feed);
 }

@@ -20,6 +20,7 @@ fn found(id: &str, episode: &str, vector: [f32; 2]) -> Observation {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_summary_agrees_with_its_belief_after_any_changes() {
     // Reading whole beliefs unpacks all episodes, so a replica does that.
     let [space, replica] = [space(), space()];

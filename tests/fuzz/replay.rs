@@ -30,6 +30,7 @@ const TARGETS: &[(&str, Target)] = &[
 ];
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn fuzz_targets_accept_their_corpora() {
     for (name, target) in TARGETS {
         for input in files_in(&corpus(name)) {

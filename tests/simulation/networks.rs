@@ -150,6 +150,7 @@ fn without_rereading_the_member_list_a_decision_takes_effect_late() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn without_relaying_a_barrier_passes_too_early() {
     assert_is_needed(Safeguard::RelayBarrier, "is missing events");
 }

@@ -56,6 +56,7 @@ fn a_long_pull_is_not_repeated() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn without_preemption_a_long_pull_is_repeated() {
     for seed in 0..size(2, 40) {
         let cost = measure(seed, 7, Some(Safeguard::PreemptPulls), long_sync(0));

@@ -138,6 +138,7 @@ fn nearly_due() -> Node {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn the_log_stays_within_its_bound_in_random_histories() {
     for seed in seeds(2, 40) {
         let mut random = Random::new(seed);
@@ -202,6 +203,7 @@ fn the_log_stays_within_its_bound_in_random_histories() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn batches_that_touch_every_pattern_copy_it_once_per_pass() {
     const BATCHES: usize = 60;
     let node = Node::open(SmallDisk::default());
@@ -226,6 +228,7 @@ fn batches_that_touch_every_pattern_copy_it_once_per_pass() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_pass_keeps_pace_with_writes_that_leave_it_no_idle_time() {
     let node = nearly_due();
     let (sender, results) = std::sync::mpsc::channel();
@@ -286,6 +289,7 @@ fn a_peer_that_is_slightly_behind_can_still_pull_after_a_pass() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_pass_frees_a_disk_that_has_no_room_for_a_full_copy() {
     let node = nearly_due();
     let live = node.compacted_size();
@@ -322,6 +326,7 @@ fn a_rewrite_that_lacks_room_writes_nothing() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn repeated_crashes_leave_at_most_one_extra_copy() {
     let node = nearly_due();
     let (live, size, expected) = (node.compacted_size(), node.disk.size(), node.state());

@@ -306,6 +306,7 @@ fn snapshots_terminate_while_the_log_id_changes() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn every_kind_of_read_shows_a_write_that_was_made_during_a_merge() {
     let source = Store::in_memory().unwrap();
     let notes = (0..6000).map(|number| Observation::new(format!("p{number}")).episodes(["e"]));

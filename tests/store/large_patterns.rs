@@ -119,6 +119,7 @@ fn one_more_episode_writes_little() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_crash_after_any_row_restores_a_large_pattern() {
     let files = TemporaryFiles::default();
     let index = CrashingIndex::default();

@@ -54,6 +54,7 @@ fn write_and_read(space: &Space, round: usize) {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn an_erasure_finishes_under_steady_writes_and_loses_none() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(directory.path()).unwrap();

@@ -80,6 +80,7 @@ fn an_interrupted_erasure_suppresses_no_later_evidence() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_pattern_that_has_lost_its_embedding_to_an_erasure_keeps_no_retracted_episode() {
     run(
         1,
@@ -149,6 +150,7 @@ fn a_pattern_disappears_with_its_last_episode_on_a_full_disk() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn an_episode_that_is_retracted_from_a_pattern_without_an_embedding_does_not_return() {
     run(
         34_058_756,

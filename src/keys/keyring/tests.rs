@@ -82,6 +82,7 @@ fn at_every_step(test: impl Fn(Fault, i32) -> bool) {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_rotation_a_join_and_a_leave_happen_entirely_or_not_at_all() {
     for (setup, change) in SETUPS
         .into_iter()

@@ -187,6 +187,7 @@ fn peers_receive_subscriptions_for_the_maximum_number_of_spaces() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_store_refuses_protocols_of_versions_that_cannot_read_it() {
     let (store, ticket) = start();
 

@@ -456,6 +456,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow, but part of .ci/run"]
     fn a_build_does_not_recreate_the_file_of_a_dropped_space() {
         for is_added_again in [false, true] {
             let fixture = Fixture::new(2000);

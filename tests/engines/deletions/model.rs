@@ -301,6 +301,7 @@ fn run(seed: u64, fault: Option<Fault>) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn no_node_shows_a_deleted_episode_or_an_erased_tenant() {
     for seed in seeds(12, 1000) {
         run(seed, None).unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
@@ -308,6 +309,7 @@ fn no_node_shows_a_deleted_episode_or_an_erased_tenant() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn the_model_finds_episodes_that_return() {
     for fault in [Fault::RetractsFromCitingPatterns, Fault::ReportsNoTimes] {
         let is_found = |seed| run(seed, Some(fault)).is_err_and(|why| why.contains("is shown"));

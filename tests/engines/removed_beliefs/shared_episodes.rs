@@ -269,6 +269,7 @@ fn simulate(seed: u64) {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn erased_episodes_stay_only_where_they_were_visible() {
     for seed in seeds(4, 200) {
         simulate(seed);

@@ -118,6 +118,7 @@ fn edit(memories: &Memories, facts: &mut Facts, erased: &mut Vec<String>, random
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn what_a_session_is_told_adds_up_to_the_state_of_another_machine() {
     for seed in seeds(1, 10) {
         let [desktop, laptop] = [(); 2].map(|()| Memories::new());
@@ -215,6 +216,7 @@ fn a_notice_has_no_text_that_the_session_lacks_or_that_a_colleague_chose() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn what_does_not_fit_follows_with_the_next_prompts() {
     let memories = Memories::new();
     let rules: Vec<_> = (0..150).map(|n| format!("Never use item{n}")).collect();

@@ -64,6 +64,7 @@ pub fn three_writers(folder: &Path) -> [PathBuf; 3] {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_stopped_store_its_dump_and_a_loaded_copy_name_all_writers() {
     let folder = tempfile::tempdir().unwrap();
     let stores = three_writers(folder.path());

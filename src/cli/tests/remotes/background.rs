@@ -214,6 +214,7 @@ fn a_team_without_a_remote_is_told_that_it_does_not_sync() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_replaced_key_is_reported_at_once_until_the_member_has_a_new_ticket() {
     let world = World::new();
     let [anna, bob] = world.team(["anna", "bob"]);

@@ -143,6 +143,7 @@ fn a_warning_of_ssh_does_not_hide_the_reason_of_the_server() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn without_force_pushes_writes_are_sent_until_something_is_erased() {
     let world = World::new();
     let repository = &world.repository;

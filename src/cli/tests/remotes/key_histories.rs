@@ -477,6 +477,7 @@ fn patterns(store: &Store) -> BTreeSet<PatternId> {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn only_the_newest_key_uses_a_folder() {
     run_histories(&[Place::Folder]);
 }

@@ -138,6 +138,7 @@ fn replace_key_as_before(machine: &Machine, suffix: &str) {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn an_erasure_deletes_the_files_from_before_a_rotation_by_an_earlier_version() {
     let world = World::new();
     let laptop = world.laptop();
@@ -177,6 +178,7 @@ fn a_key_that_an_earlier_version_has_rotated_is_refused_until_the_store_leaves()
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn without_force_pushes_a_rotation_sends_only_its_markers() {
     let world = World::new();
     let repository = &world.repository;

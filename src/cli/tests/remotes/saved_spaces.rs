@@ -80,6 +80,7 @@ fn the_choice_limits_remotes_but_not_the_list_of_memories() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn remotes_leave_out_paused_spaces_and_follow_the_options_of_a_running_node() {
     let world = World::new();
     let laptop = world.machine("laptop");

@@ -4,6 +4,7 @@ use super::World;
 use crate::json;
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn erase_names_what_contains_its_words_and_erases_nothing_unseen() {
     let world = World::new();
     let laptop = world.laptop();
@@ -33,6 +34,7 @@ fn erase_names_what_contains_its_words_and_erases_nothing_unseen() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_conflict_of_the_team_is_named_and_either_version_selects_the_fact() {
     let world = World::new();
     let [anna, bob] = world.team(["anna", "bob"]);

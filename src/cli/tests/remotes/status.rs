@@ -8,6 +8,7 @@ use crate::monitoring::{ANY_PORT, get, open_page};
 use crate::{Served, json};
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_team_that_only_uses_git_looks_healthy_until_a_change_is_unsent() {
     let world = World::new();
     let [anna, bob] = world.team(["anna", "bob"]);

@@ -287,6 +287,7 @@ fn a_load_into_a_new_shared_memory_says_that_its_pins_are_missing() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_shared_memory_loads_the_secrets_that_it_has_accepted_and_asks_for_others() {
     let directory = Directory::with_team();
     directory.ok("a --memory team remember password=Ab3xAb3x99 --about Printer --allow-secret");

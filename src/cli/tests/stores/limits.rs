@@ -17,6 +17,7 @@ fn command(store: &Path, arguments: &[&str]) -> Command {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn commands_inherit_the_limits_of_the_last_server_that_ran() {
     let folder = tempfile::tempdir().unwrap();
     let [store, peer] = &["store", "peer"].map(|name| folder.path().join(name));

@@ -185,6 +185,7 @@ fn hide_copying(path: &Path) {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn an_upgraded_store_is_whole_and_remains_the_same_node() {
     for name in SAMPLES {
         let sample = Sample::upgraded(name);
@@ -205,6 +206,7 @@ fn an_upgraded_store_is_whole_and_remains_the_same_node() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_restored_store_is_whole_with_and_without_its_index() {
     for name in SAMPLES {
         Sample::restored(name).assert_is_whole();
@@ -218,6 +220,7 @@ fn a_restored_store_is_whole_with_and_without_its_index() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_store_stays_whole_when_its_log_is_rewritten() {
     for name in SAMPLES {
         let sample = Sample::upgraded(name);
@@ -227,6 +230,7 @@ fn a_store_stays_whole_when_its_log_is_rewritten() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn deleted_facts_can_be_restored_and_erased_ones_stay_erased() {
     for name in SAMPLES {
         let sample = Sample::upgraded(name);
@@ -242,6 +246,7 @@ fn deleted_facts_can_be_restored_and_erased_ones_stay_erased() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_new_machine_reads_the_shared_folder() {
     for name in SAMPLES {
         let sample = Sample::upgraded(name);
@@ -264,6 +269,7 @@ fn a_dropped_space_stays_dropped() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn personal_and_shared_facts_stay_pinned() {
     for name in samples_since("v4/02e208a9") {
         let sample = Sample::upgraded(name);

@@ -61,6 +61,7 @@ impl Balancer {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn an_erasure_is_unfinished_until_each_configured_peer_has_answered() {
     let folder = tempfile::tempdir().unwrap();
     let [a, b] = ["a", "b"].map(|name| folder.path().join(name));

@@ -49,6 +49,7 @@ const SPACE: &str = "kjv";
 
 /// Fails when the protocol gets a new version, until the hostile peers have learned it.
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn hostile_peers_speak_the_newest_protocol() {
     let victim = Victim::start(Protocol::NEWEST);
     victim.runtime.block_on(async {

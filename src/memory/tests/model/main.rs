@@ -58,11 +58,13 @@ fn shrink(mut steps: Vec<Step>, mut fault: Fault) -> (Vec<Step>, Fault) {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn random_edits_do_what_the_user_expects() {
     seeds::seeds(6, 25).for_each(run_history);
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn histories_that_once_failed_do_what_the_user_expects() {
     REGRESSIONS.into_iter().for_each(run_history);
 }

@@ -226,6 +226,7 @@ fn check(seed: u64) {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn results_and_scores_equal_those_of_an_exhaustive_ranking() {
     seeds::seeds(8, 8).for_each(check);
 }

@@ -300,6 +300,7 @@ fn a_confidence_counts_one_opinion_for_each_running_node() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_node_that_stops_before_it_has_its_name_back_is_forgotten() {
     let mut history = History::new(1);
     history.start_empty(NAMES[2]);

@@ -10,7 +10,7 @@ use serde_json::Value;
 #[derive(Default)]
 pub struct Expected {
     episodes: BTreeSet<String>,
-    /// Each node's latest confidence, in units of 2^-30, and the episodes that it has observed.
+    /// Each node's latest confidence, in billionths, and the episodes that it has observed.
     opinions: BTreeMap<usize, (u128, BTreeSet<String>)>,
 }
 
@@ -25,11 +25,9 @@ impl Expected {
     }
 }
 
-/// Converts a confidence to the fixed-point integer that the format defines.
+/// Converts a confidence to billionths, the precision of a mean. The samples have fewer places.
 fn units(ratio: f64) -> u128 {
-    format!("{:.0}", (ratio * f64::from(1 << 30)).round_ties_even())
-        .parse()
-        .unwrap()
+    format!("{ratio:.9}").replace('.', "").parse().unwrap()
 }
 
 /// Reads the files of several nodes.
@@ -92,7 +90,7 @@ pub fn check(dump: &str, oracle: &Oracle) {
         let error = (2 * read("mean") * weights).abs_diff(2 * sum);
         assert!(
             error <= weights,
-            "the mean of {id} is wrong by more than half a unit"
+            "the mean of {id} is wrong by more than half a billionth"
         );
     }
     assert!(found.iter().eq(oracle.keys()), "some patterns are missing");

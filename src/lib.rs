@@ -250,7 +250,7 @@ pub use transfer::Loaded;
 #[doc(hidden)]
 pub use transfer::backup::BackupWriter;
 #[doc(hidden)]
-pub use transfer::selection::{Deletion, Dumps};
+pub use transfer::selection::{Dumps, deleted::Deletion};
 #[doc(hidden)]
 pub use transfer::spool::Spool;
 pub use writer::{Cursor, Damage, EmbeddingMatrix, Error, ErrorKind, ErrorReason, PastChange};

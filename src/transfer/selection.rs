@@ -5,26 +5,23 @@
 //! the destination. A restore, and a load of one space, therefore merge them only if the
 //! destination is empty or is a replica of the dumped space. A load of everything is a sync.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, BufRead};
+pub mod deleted;
+mod preview;
+
+use std::collections::BTreeSet;
+use std::io::BufRead;
 use std::mem;
 use std::sync::Arc;
 
-use serde_json::Value;
-
 use super::Loaded;
-use super::clones::count_hidden_confidences;
-use super::lines::PatternLine;
 use super::parse::{Dump, read_all};
 use super::restore::Restorable;
 use super::spool::Spool;
-use crate::model::codec::key;
-use crate::model::{EpisodeId, Pattern, PatternId, SpaceName, Versions};
+use crate::model::{Pattern, PatternId, SpaceName, Versions};
 use crate::process::Call;
 use crate::replica::Stored;
-use crate::replica::erasure::{ErasedSpaces, Erasure};
-use crate::store::{self, Space, Store};
-use crate::tombstone::{BY_MEANING, ErasedHeader, Threshold, space_of};
+use crate::store::{self, Store};
+use crate::tombstone::{BY_MEANING, Threshold, space_of};
 use crate::writer::{Error, ErrorKind, Result};
 
 impl Store {
@@ -161,15 +158,6 @@ struct Unit {
     tombstones: Option<Dump>,
 }
 
-/// What has happened to a whole space since it was dumped.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Deletion {
-    /// It was erased on all nodes.
-    Erased,
-    /// It was dropped from this node, or is being dropped.
-    Dropped,
-}
-
 impl Unit {
     fn dumps(&self) -> impl Iterator<Item = &Dump> {
         [&self.dump].into_iter().chain(&self.tombstones)
@@ -215,147 +203,6 @@ impl Dumps<'_> {
             .flat_map(|dump| dump.patterns.values())
             .map(|(at, _)| Ok(self.spool.get::<Stored>(*at)?.pattern))
             .collect()
-    }
-
-    /// Calls `visit` with the line of each pattern and tombstone that has an event which its
-    /// destination has never had. With `is_restore`, also visits those that it may have erased.
-    /// Stops at the first error.
-    pub fn visit_new<E: From<Error>>(
-        &self,
-        is_restore: bool,
-        mut visit: impl FnMut(&Value) -> Result<(), E>,
-    ) -> Result<(), E> {
-        let erased = ErasedSpaces::of(&self.requests()?);
-        let others = self.others.iter().filter(|dump| self.is_loaded(dump));
-        for dump in self.units.iter().flat_map(Unit::dumps).chain(others) {
-            let space = self.store.handle_of(dump.loaded.space.clone());
-            let known = self.store.versions_of(&space.name)?;
-            let may_revive = is_restore
-                && !space.name.is_hidden()
-                && (erased.contains(&space.name) || !space.tombstone_index()?.erased().is_empty());
-
-            for (at, _) in dump.patterns.values() {
-                let state = self.spool.state(*at).map_err(Error::from)?;
-                let mut dots = state.entries.iter().map(|(dot, _)| dot);
-                let is_new = dots.any(|dot| known.get(&dot.actor) < dot.counter);
-                if is_new || may_revive && !has_trace(&space, &state.pattern) {
-                    let line = serde_json::to_value(PatternLine::new(&state, &dump.hashes));
-                    visit(&line.map_err(io::Error::from).map_err(Error::from)?)?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Counts the patterns in which a load hides a confidence, because the input is from a copy of
-    /// the store that has not been separated.
-    pub fn hidden_confidences(&self) -> Result<usize> {
-        let mut count = 0;
-        for Unit { dump, .. } in &self.units {
-            if !dump.loaded.space.is_internal() {
-                let space = self.store.handle_of(dump.loaded.space.clone());
-                let versions = self.store.versions_of(&space.name)?;
-                count += count_hidden_confidences(&space, &versions, dump, &self.spool)?;
-            }
-        }
-        Ok(count)
-    }
-
-    /// The erasure requests that are in force.
-    fn requests(&self) -> Result<Vec<Erasure>> {
-        match self.store.erasures() {
-            Err(error) if error.is_unsupported() => Ok(Vec::new()),
-            requests => requests,
-        }
-    }
-
-    /// Calls `visit` with the dumped and the stored state of each pattern that is in both, except
-    /// in internal spaces. The dumped state omits what a restore skips, and the quotes of episodes
-    /// that were erased since. Returns the number of patterns that a restore would create.
-    pub fn compare(&self, visit: &mut dyn FnMut(&Space, Pattern, Pattern)) -> Result<usize> {
-        let mut missing = 0;
-        let existing = self.store.spaces()?;
-        for Unit { dump, tombstones } in &self.units {
-            let name = &dump.loaded.space;
-            if name.is_internal() || !existing.contains(name) {
-                continue;
-            }
-
-            let space = self.store.existing_space(name)?;
-            let erased = space.tombstone_index()?.erased().clone();
-            let is_kept = |id: &str| matches!(EpisodeId::new(id), Ok(id) if !erased.contains(&id));
-            let restorable = Restorable::new(&space, dump, tombstones.as_ref(), &self.spool)?;
-            for (at, _) in dump.patterns.values() {
-                let Some(mut dumped) = restorable.pattern(*at)? else {
-                    continue;
-                };
-                dumped.retain_quotes(is_kept);
-                match space.get(&dumped.id) {
-                    Ok(Some(stored)) => visit(&space, dumped, stored),
-                    Err(error) if error.kind() != ErrorKind::Damaged => return Err(error),
-                    _ => missing += 1,
-                }
-            }
-        }
-        Ok(missing)
-    }
-
-    /// Returns the spaces that were dropped from the store, or erased after they were dumped. An
-    /// erased space has its name in the input.
-    pub fn deleted_spaces(&self) -> Result<BTreeMap<SpaceName, Deletion>> {
-        let requests = self.requests()?;
-        let mut deleted = BTreeMap::new();
-        for unit in &self.units {
-            let to = &unit.dump.loaded.space;
-            if to.is_internal() {
-                continue;
-            }
-            if self.store.check_not_dropping(to).is_err() {
-                deleted.insert(to.clone(), Deletion::Dropped);
-            } else if let Ok(from) = SpaceName::new(&unit.dump.from)
-                && self.is_erased_since(&from, unit, &requests)?
-            {
-                deleted.insert(from, Deletion::Erased);
-            }
-        }
-        Ok(deleted)
-    }
-
-    /// A request also reaches the nodes that do not have the space, but it expires. The marker
-    /// lasts, but earlier versions did not always write one.
-    fn is_erased_since(&self, name: &SpaceName, unit: &Unit, requests: &[Erasure]) -> Result<bool> {
-        let hidden = space_of(name);
-        for (part, dump) in [name, &hidden].into_iter().zip(unit.dumps()) {
-            let is_later = |request: &Erasure| request.erases_after(name, part, &dump.versions);
-            if requests.iter().any(is_later) {
-                return Ok(true);
-            }
-        }
-
-        let header = match self
-            .store
-            .handle_of(name.clone())
-            .tombstone(ErasedHeader::ID)
-        {
-            // A load is also the way to repair a damaged store.
-            Err(error) if error.kind() == ErrorKind::Damaged || error.is_about_a_drop() => None,
-            header => header?,
-        };
-        let Some(header) =
-            header.filter(|each| ErasedHeader::read(Some(each)).erased_at().is_some())
-        else {
-            return Ok(false);
-        };
-        let Some(Dump { versions, .. }) = &unit.tombstones else {
-            // Any request that is left precedes the dump.
-            return Ok(!ErasedSpaces::of(requests).contains_whole(name));
-        };
-
-        // Only a page of states has the dots, which tell whether the dump knows of the erasure.
-        let first = key(hidden.as_str(), &header.id);
-        let (states, _) = self.store.call(&Call::states(hidden, first))?;
-        let mut states = states.iter().take_while(|state| state.pattern == header.id);
-        Ok(states.any(|state| ErasedHeader::has_erasure_after(&state.entries, versions)))
     }
 }
 
@@ -501,9 +348,4 @@ impl Dumps<'_> {
 /// Whether two replicas have a history in common. Actors are random.
 fn share_actors(first: &Versions, second: &Versions) -> bool {
     first.dots.keys().any(|actor| second.get(actor) > 0)
-}
-
-/// Whether a space has a readable pattern or tombstone with this id. An erasure leaves neither.
-fn has_trace(space: &Space, id: &PatternId) -> bool {
-    matches!(space.get(id), Ok(Some(_))) || matches!(space.tombstone(id.as_str()), Ok(Some(_)))
 }

@@ -81,7 +81,7 @@ impl<S: Storage + ?Sized> Replica<S> {
             };
             self.attach_contents(id, &mut planned)?;
 
-            // Each removal of whole entries reads the whole pattern, so the last write has them all.
+            // A removal of entries reads the whole pattern, so the last write removes them all.
             replaced.insert(dot.clone(), Parts::All);
             if shared.peek().is_none() {
                 planned.removes = mem::take(&mut replaced);

@@ -57,7 +57,7 @@ impl Disk {
         Ok(record.map(|at| format!("the log record at position {at} is damaged")))
     }
 
-    /// Finds the gaps that a replay from `position` can skip. The spaces must be those of the index.
+    /// Finds the gaps that a replay from `position` can skip. The spaces must be the index's.
     pub(super) fn find_missing_tails(&mut self, position: Position) -> io::Result<()> {
         self.missing_tails.clear();
         if self.log.known_gaps()?.iter().any(|gap| gap.end > position) {

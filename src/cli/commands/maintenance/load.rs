@@ -256,7 +256,7 @@ fn review_upload<'a>(
     let mut bytes = 0;
     for path in &options.files {
         let name = display_name(path);
-        // What is loaded is what was checked, even from a pipe.
+        // The load uses the copy that was checked, because a pipe cannot be read twice.
         checked.push(match Input::open(store, path, options, cli)? {
             Input::Observations(input) => {
                 let content =

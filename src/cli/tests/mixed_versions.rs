@@ -690,7 +690,9 @@ fn an_index_that_was_built_without_the_first_log_file_hides_no_loss() {
     fs::remove_file(&current.log_files()[0]).unwrap();
     fs::remove_dir_all(current.store.join("index")).unwrap();
 
-    earlier.ok("ls");
+    // The earlier version builds the index, whether or not it reports the loss itself.
+    let listed = String::from_utf8(earlier.run("ls").stdout).unwrap();
+    assert!(listed.contains("long-149"), "{listed}");
     assert!(!current.run("repair").status.success());
 }
 

@@ -253,7 +253,9 @@ fn commands_on_a_dropped_space_exit_with_15_and_do_not_use_another_space() {
     let store = node.store.clone();
     let backup = node.directory.path().join("backup.jsonl");
     let backup = backup.to_str().unwrap();
-    ok(&store, &["dump", "--all", "--output", backup]);
+    let backup_of_all = format!("{backup}.all");
+    ok(&store, &["dump", "--output", backup]);
+    ok(&store, &["dump", "--all", "--output", &backup_of_all]);
     let mut assistant = Client::start(consilience(&store).arg("mcp"));
     assistant.data("read_graph", &json!({}));
 
@@ -285,6 +287,9 @@ fn commands_on_a_dropped_space_exit_with_15_and_do_not_use_another_space() {
             assert!(message.contains("\"default\" was dropped"), "{message}");
             assert!(message.contains(&hint), "{message}");
         }
+        let message = fails(&store, 0, &["load", &backup_of_all]);
+        let skipped = "skipped the space \"default\", which was dropped";
+        assert!(message.contains(skipped), "{message}");
         let export = format!("{backup}.export");
         ok(&store, &["--space", "red", "mcp", "--export", &export]);
     };

@@ -3,7 +3,7 @@
 //! A [`Plan`] is a schedule of writes and faults, generated from a seed. [`run`] executes it on one
 //! thread in virtual time, with real replicas and real protocol messages. An [`Oracle`] checks each
 //! replica against the state computed from the events alone. The same plan always produces the same
-//! run, so [`shrink`] can minimize a failing plan by removing steps.
+//! run, so `shrink` can minimize a failing plan by removing steps.
 
 mod clones;
 mod cluster;

@@ -11,7 +11,7 @@
 //!
 //! # The rules
 //!
-//! [`verdict::judge`] gives the [`Verdict`] on a **candidate**: a stored pattern, or an engine's
+//! `verdict::judge` gives the [`Verdict`] on a **candidate**: a stored pattern, or an engine's
 //! report. Readers of beliefs, feeds, the trash and removals all ask it.
 //!
 //! Which tombstones apply:

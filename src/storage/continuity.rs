@@ -34,7 +34,7 @@ fn covers(superset: &Spaces, subset: &Spaces) -> bool {
         })
 }
 
-/// What one log file says about the spaces, up to its first unreadable record.
+/// The evidence that one log file gives about the spaces, up to its first unreadable record.
 #[derive(Default)]
 struct Summary {
     /// The positions of the records that were read.

@@ -66,7 +66,7 @@ pub struct Disk {
     /// The gaps that a replay can skip: see `continuity.rs`.
     missing_tails: Vec<Range<Position>>,
     /// The replay cost of the records that were missing from the index on open: see
-    /// [`replay_cost`].
+    /// `replay_cost`.
     pub unindexed: usize,
     /// Set if opening has cleared the index, until the replay ends.
     pub rebuild: Option<Rebuild>,

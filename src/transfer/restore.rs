@@ -210,8 +210,8 @@ impl<'a> Restorable<'a> {
         Ok(loaded)
     }
 
-    /// Returns the space that lists the unfinished recoveries, and the id of this one. Every version
-    /// hides the tombstone space of a local space.
+    /// Returns the space that lists the unfinished recoveries, and the id of this one. Every
+    /// version hides the tombstone space of a local space.
     fn recovery(&self) -> Result<(Space, String)> {
         let name = space_of(&SpaceName::new(".feed/recoveries")?);
         let id = digest(&encode(&(&self.space.name, &self.dump.versions)));

@@ -302,7 +302,7 @@ impl Dumps<'_> {
     }
 
     /// Merges the tombstones of a unit unless they are foreign, and takes the belief thresholds
-    /// that the destination lacks in any case. Returns `false` if it still lacks any tombstone.
+    /// that the destination is missing in any case. Returns `false` if any is still missing.
     fn take_tombstones(&self, unit: &Unit) -> Result<bool> {
         let Some(tombstones) = &unit.tombstones else {
             return Ok(true);

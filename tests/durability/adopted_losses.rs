@@ -177,7 +177,7 @@ fn a_loss_elsewhere_undoes_no_removal_of_a_healthy_node() {
 
         for round in 0..4 {
             if round == 2 {
-                // A node that has adopted from an adopter can doubt events that `DAMAGED` lacked.
+                // A loss that was adopted second-hand can cover events that `DAMAGED` never had.
                 nodes[DAMAGED].replica.accept_loss().unwrap();
             }
             for (to, from) in itertools::iproduct!(0..NODES, 0..NODES) {

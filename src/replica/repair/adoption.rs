@@ -2,10 +2,10 @@
 //!
 //! A replica that merges the version vector of a damaged peer may miss the effects of the events
 //! that were new to it, so it **adopts** the marker `DAMAGED_LOG`. Its own data is intact: if it
-//! lacks an entry of any other event, that entry was removed. [`Lost::intact`] records the bound.
+//! is missing an entry of any other event, that entry was removed. [`Lost::intact`] is the bound.
 //!
 //! The protocol only says whether a replica is marked. A peer that merges a marked state therefore
-//! keeps the entries that this state lacks, and a damaged peer can regain them from a stale one.
+//! keeps the entries missing from this state, and a damaged peer can regain them from a stale one.
 //! Equal version vectors with different roots would later be repaired by a union, which undoes the
 //! removal everywhere. So a marked replica repeats, as new events, the removals that it is sure of
 //! and that a peer with all its events has missed.

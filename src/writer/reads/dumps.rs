@@ -57,8 +57,8 @@ impl Writer {
         if gaps.is_empty() {
             return Ok(());
         }
-        let message = "a log file is missing or truncated, so a dump may lack writes: keep the \
-                       earlier backups, and repair the store first";
+        let message = "a log file is missing or truncated, so a dump may be incomplete: keep \
+                       the earlier backups, and repair the store first";
         Err(Error::new(ErrorKind::Damaged, message))
     }
 

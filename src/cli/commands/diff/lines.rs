@@ -52,7 +52,7 @@ impl Lines {
         })
     }
 
-    /// Parses the line of a pattern, without the hashes of its events, which older dumps lack.
+    /// Parses the line of a pattern, without its event hashes, which older dumps do not have.
     pub fn get(&self, pattern: &str) -> io::Result<Option<Value>> {
         let Some((_, position)) = self.by_pattern.get(pattern) else {
             return Ok(None);

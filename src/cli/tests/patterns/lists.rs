@@ -40,9 +40,9 @@ fn the_lists_of_real_programs_give_the_patterns_of_json() {
     });
     let without_times = |content: Vec<u8>| {
         let mut patterns = load(content);
-        patterns
-            .iter_mut()
-            .for_each(|pattern| _ = pattern["last_observed"].take());
+        for pattern in &mut patterns {
+            pattern["last_observed"].take();
+        }
         patterns
     };
 

@@ -66,7 +66,7 @@ fn beliefs(space: &Space) -> Vec<(Vec<String>, BTreeSet<String>)> {
     describe.collect()
 }
 
-/// What a user sees of a store.
+/// The visible contents of a store.
 #[derive(PartialEq, Debug)]
 struct View {
     beliefs: BTreeSet<BTreeSet<String>>,

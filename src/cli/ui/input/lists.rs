@@ -10,7 +10,7 @@ pub struct Item {
     pub is_quoted: bool,
 }
 
-/// What is wrong with a list. It continues a sentence about the cell.
+/// The reason why a list is invalid, worded to continue a sentence about the cell.
 type Problem = &'static str;
 
 const BRACKETS: [(char, char); 3] = [('[', ']'), ('{', '}'), ('(', ')')];

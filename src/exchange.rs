@@ -35,12 +35,13 @@ use self::markers::Standing;
 pub use self::outcome::Exchanged;
 use self::space::SharedSpace;
 use crate::directory::with_denial;
+use crate::keys::record_exchange;
 use crate::model::codec::{digest, encode};
 use crate::model::{Channel, Digest, SPACES_MAX, SavedSpaces, SpaceName};
 use crate::process::Call;
 use crate::replica::erasure::{self, Erasure, Progress};
 use crate::replica::exchange::{Erasures, provided};
-use crate::store::{self, Space, Store};
+use crate::store::{self, Space, SpacePolicy, Store};
 use crate::tombstone::is_blank;
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
@@ -78,6 +79,8 @@ pub struct Exchanger {
     space: Option<Vec<SpaceName>>,
     filter: Option<SpaceFilter>,
     saved: SavedSpaces,
+    /// Takes the place of `saved` if the folder is a saved remote.
+    remote_policy: Option<SpacePolicy>,
     /// When an exchange was last allowed to replace the files of other nodes.
     last_replacement: Option<Instant>,
 }
@@ -102,6 +105,7 @@ impl Exchanger {
         store.check_mode()?;
         let status = store.status_without_roots()?;
         let key_file = KeyFile::find(status.folder.as_deref(), cluster_key)?;
+        status.folder.as_deref().map_or(Ok(()), record_exchange)?;
         let shared_key = store.cluster().shared_key()?;
         let path = match &shared_key {
             Some(key) => shared::subdirectory(folder, key),
@@ -113,6 +117,7 @@ impl Exchanger {
             space: space.map(|name| Vec::from_iter(SpaceName::new(&name))),
             filter: None,
             saved: SavedSpaces::default(),
+            remote_policy: None,
             last_replacement: None,
         })
     }
@@ -121,6 +126,15 @@ impl Exchanger {
     /// [settings](crate::Cluster::settings) are exchanged regardless.
     pub fn set_filter(&mut self, filter: Option<SpaceFilter>) {
         self.filter = filter;
+    }
+
+    /// Declares that the folder is a saved remote, which gets the spaces that `policy` sends to
+    /// remotes. Fails if the running node is too old to report its spaces.
+    #[doc(hidden)]
+    pub fn set_remote_policy(&mut self, policy: SpacePolicy) -> Result<()> {
+        policy.check_known()?;
+        self.remote_policy = Some(policy);
+        Ok(())
     }
 
     /// Declares that the folder is a private checkout, whose changes the caller publishes
@@ -356,10 +370,7 @@ impl Exchanger {
 
         outcome.skipped = skipped_versions(&scan, &outcome);
         if failure.is_none() {
-            let all_spaces = self
-                .saved
-                .allows_all(Channel::Exchange, self.space.as_deref())
-                && self.filter.is_none();
+            let all_spaces = self.selects_all();
             let has_erased = progress.iter().any(|request| request.is_complete);
             outcome.has_purged |= self
                 .folder
@@ -558,9 +569,21 @@ impl Exchanger {
     }
 
     fn is_selected(&self, space: &SpaceName) -> bool {
-        self.saved
-            .allows(space, Channel::Exchange, self.space.as_deref())
-            && self.filter.as_ref().is_none_or(|filter| filter(space))
+        let named = self.space.as_deref();
+        let is_allowed = match &self.remote_policy {
+            Some(policy) => policy.excludes(space, Channel::Remote).is_none(),
+            None => self.saved.allows(space, Channel::Exchange, named),
+        };
+        is_allowed && self.filter.as_ref().is_none_or(|filter| filter(space))
+    }
+
+    fn selects_all(&self) -> bool {
+        let named = self.space.as_deref();
+        let allows_all = match &self.remote_policy {
+            Some(policy) => policy.sends_all_to_remotes(),
+            None => self.saved.allows_all(Channel::Exchange, named),
+        };
+        allows_all && self.filter.is_none()
     }
 
     /// Adds the shared folder's path to an error.

@@ -216,6 +216,8 @@ pub use compat::{Conflict, PatternGroup};
 pub use feed::{CachedFeed, Feed, FeedSnapshot, Report};
 #[cfg(feature = "net")]
 pub use host::{Host, Tenant};
+#[doc(hidden)]
+pub use keys::Membership;
 pub use keys::SharedKey;
 #[cfg(feature = "net")]
 pub use model::{Channel, SavedSpaces, ServerLimits};
@@ -236,6 +238,9 @@ pub use process::{
     PeerStatus, PlacementState, ReplacedPeer, SpacePlacement, SpaceStatus, Status, Synced, Traffic,
 };
 pub use search::{Filter, Keywords, excerpt};
+#[cfg(feature = "net")]
+#[doc(hidden)]
+pub use {model::Withheld, store::SpacePolicy};
 // Earlier versions exported this name.
 #[doc(hidden)]
 pub use platform::make_durable;

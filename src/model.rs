@@ -53,5 +53,5 @@ pub use pattern::value::{Field, FieldValue, WrittenValue};
 pub use pattern::{Growth, Pattern, Snapshot};
 pub use planned::Planned;
 #[cfg(any(feature = "net", feature = "exchange"))]
-pub use policy::{Channel, SPACES_MAX, SavedSpaces, ServerLimits};
+pub use policy::{Channel, SPACES_MAX, SavedSpaces, ServerLimits, Withheld};
 pub use size::{Size, TotalSize};

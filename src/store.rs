@@ -31,6 +31,9 @@ pub use self::beliefs::Overlaps;
 pub use self::cluster::Cluster;
 pub use self::cluster::names::NodeNames;
 pub use self::cluster::peer_id::PeerId;
+#[cfg(feature = "net")]
+pub(crate) use self::cluster::policy::NodeSpaces;
+pub use self::cluster::policy::SpacePolicy;
 pub use self::cluster::ticket::Ticket;
 pub(crate) use self::handle::Mode;
 pub use self::handle::Store;

@@ -284,6 +284,9 @@ pub enum Verb {
         action: Option<remote::Action>,
     },
     /// Sync now with all remotes and reachable peers, or with one peer
+    ///
+    /// Paused and excluded spaces are left out. With --space, the remotes also get that space, this
+    /// once. No limit changes.
     Sync {
         /// The address of a single peer, as printed by `consilience serve`
         address: Option<String>,

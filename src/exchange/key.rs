@@ -3,14 +3,17 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use crate::keys::{FamilyKey, FormerKey, Keyring};
+use crate::keys::{FamilyKey, FormerKey, Keyring, Membership, record_exchange};
 use crate::writer::{Error, ErrorKind, Result};
 
 /// Installs the cluster key from `file` in the store directory `store`. Does nothing if the store
 /// has already joined a network. Fails if `file` does not hold a valid key, if the store has
 /// another key of the same cluster that is at least as new, or if the key cannot be written.
 pub fn adopt_key(store: &Path, file: &Path) -> Result<()> {
-    Keyring::of(Some(store)).adopt(&Keyring::read_file(file)?)
+    let has_used_network = Membership::of(store).has_used_network();
+    Keyring::of(Some(store))
+        .adopt(&Keyring::read_file(file)?, has_used_network)
+        .and_then(|()| Ok(record_exchange(store)?))
 }
 
 /// Returns whether `file` holds a valid key that the store in the directory `store` does not have.

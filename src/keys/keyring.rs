@@ -29,6 +29,8 @@ use crate::writer::{Error, ErrorKind, ErrorReason, Result, lock};
 
 /// The file in the store's directory that holds the node's private key. Created on first connect.
 pub const NETWORK_KEY: &str = "network.key";
+/// The file in the store's directory that holds its cluster key.
+pub(super) const CLUSTER_KEY: &str = "cluster.key";
 /// The most bytes that are read for a key of 64 digits, in case the user names a wrong file.
 const KEY_FILE_MAX: u64 = 1024;
 const KEY_FILE_REMEDY: &str = "copy it from another node of the cluster";
@@ -56,7 +58,7 @@ impl Keyring {
         Self {
             directory: directory.map(Into::into),
             store_dir: Weak::new(),
-            stored: file("cluster.key"),
+            stored: file(CLUSTER_KEY),
             key_file: PrivateFile::new(None),
             history: file("key-history.json"),
             former: file("former-keys"),
@@ -295,12 +297,12 @@ impl Keyring {
         self.write_records(&state.former, &state.history)
     }
 
-    /// Makes `key` the store's own, unless a node may be using the present one.
-    pub fn adopt(&self, key: &FamilyKey) -> Result<()> {
+    /// Makes `key` the store's own, unless peers may know the present one.
+    pub fn adopt(&self, key: &FamilyKey, has_used_network: bool) -> Result<()> {
         self.check_not_shared()?;
         self.check_join(key)?;
         match self.ordinary_key()? {
-            _ if self.stored.path().with_file_name(NETWORK_KEY).exists() => Ok(()),
+            _ if has_used_network => Ok(()),
             Some(old) if old != *key => self.replace(&old, key),
             _ => self.write_stored(encode(key.bytes)),
         }

@@ -1,7 +1,7 @@
 //! Decides which spaces may leave this machine.
 //!
-//! The network, remotes, folders and the prompts that list an upload all ask
-//! [`SavedSpaces::allows`]. Tombstones follow their space, and a dropped space has nothing to send.
+//! `SavedSpaces::excludes` is the rule. The network applies it directly, and everything else
+//! through `SpacePolicy`, which gathers its inputs. Tombstones follow their space.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,10 +20,42 @@ pub enum Channel {
     /// The network. The named spaces are `Config::spaces`, which replace the saved choice and
     /// the limits of the last server.
     Peers,
-    /// A saved remote. The named spaces are those of the running node, which narrow the choice.
+    /// A saved remote. The named spaces are those of the running node, which narrow the saved
+    /// choice and the limits of the last server.
     Remote,
     /// A folder that is not saved. It gets exactly the named spaces, and ignores pauses.
     Exchange,
+}
+
+/// Why a space is not sent through a [`Channel`]. It is displayed as a few words.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Withheld {
+    /// Its name starts with a dot.
+    Local,
+    /// This node has deleted its replica.
+    Dropped,
+    /// It is among [`SavedSpaces::paused`].
+    Paused,
+    /// It is not among [`SavedSpaces::chosen`].
+    NotChosen,
+    /// It is not among [`ServerLimits::spaces`].
+    ServerLimit,
+    /// Only the options of the running node or of the command exclude it, and they are not saved.
+    NotNamed,
+}
+
+impl fmt::Display for Withheld {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Local => "local",
+            Self::Dropped => "dropped",
+            Self::Paused => "paused",
+            Self::NotChosen => "excluded by join",
+            Self::ServerLimit => "excluded by the server's limits",
+            Self::NotNamed => "excluded by the running program",
+        })
+    }
 }
 
 /// The spaces that a store has been told to replicate, or not to: see
@@ -50,7 +82,7 @@ pub struct SavedSpaces {
 #[serde(default)]
 #[non_exhaustive]
 pub struct ServerLimits {
-    /// Narrows [`SavedSpaces::chosen`] for [`Channel::Peers`]. `None` stands for all spaces.
+    /// Narrows [`SavedSpaces::chosen`] for peers and remotes. `None` stands for all spaces.
     pub spaces: Option<Vec<SpaceName>>,
     /// The addresses to listen on. Empty for all interfaces.
     pub listen: Vec<String>,
@@ -62,6 +94,37 @@ impl ServerLimits {
     /// Returns whether nothing is limited.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Returns these limits, and the `saved` ones wherever these leave a setting open.
+    pub(crate) fn or(&self, saved: &Self) -> Self {
+        let listen = if self.listen.is_empty() {
+            &saved.listen
+        } else {
+            &self.listen
+        };
+        Self {
+            spaces: self.spaces.clone().or_else(|| saved.spaces.clone()),
+            listen: listen.clone(),
+            no_mdns: self.no_mdns || saved.no_mdns,
+        }
+    }
+
+    /// Returns those of these limits that `new` removes or widens.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lifted_by(&self, new: &Self) -> Self {
+        let mut lifted = self.clone();
+        if let (Some(old), Some(new)) = (&self.spaces, &new.spaces)
+            && new.iter().all(|space| old.contains(space))
+        {
+            lifted.spaces = None;
+        }
+        if !new.listen.is_empty() {
+            lifted.listen.clear();
+        }
+        lifted.no_mdns &= !new.no_mdns;
+        lifted
     }
 }
 
@@ -98,7 +161,7 @@ impl SavedSpaces {
     pub fn allows_all(&self, channel: Channel, named: Option<&[SpaceName]>) -> bool {
         let is_limited = named.is_some()
             || self.chosen.is_some()
-            || channel == Channel::Peers && self.limits.spaces.is_some();
+            || channel != Channel::Exchange && self.limits.spaces.is_some();
         !is_limited
             && self
                 .paused
@@ -118,18 +181,37 @@ impl SavedSpaces {
         channel: Channel,
         named: Option<&[SpaceName]>,
     ) -> bool {
-        let is_in = |list: Option<&[SpaceName]>| list.is_none_or(|list| list.contains(space));
-        let chosen = self.chosen.as_deref();
+        self.excludes(space, channel, named).is_none()
+    }
+
+    /// Returns why `space` is not selected. A saved reason goes first, because it lasts longer.
+    pub(crate) fn excludes(
+        &self,
+        space: &SpaceName,
+        channel: Channel,
+        named: Option<&[SpaceName]>,
+    ) -> Option<Withheld> {
+        let omits = |list: Option<&[SpaceName]>| list.is_some_and(|list| !list.contains(space));
+        let is_exchange = channel == Channel::Exchange;
+        if self.paused.contains(space) && !is_exchange {
+            return Some(Withheld::Paused);
+        }
+
         let is_added = self.added.contains(space);
-        let is_paused = self.paused.contains(space);
-        let inherited = self.limits.spaces.as_deref().filter(|_| named.is_none());
+        let saved = if is_added {
+            None
+        } else if omits(self.chosen.as_deref()) {
+            Some(Withheld::NotChosen)
+        } else if omits(self.limits.spaces.as_deref()) && !is_exchange {
+            Some(Withheld::ServerLimit)
+        } else {
+            None
+        };
         match channel {
-            Channel::Peers => {
-                !is_paused && (is_added || is_in(named.or(chosen)) && is_in(inherited))
-            }
-            Channel::Remote => !is_paused && (is_added || is_in(chosen)) && is_in(named),
-            Channel::Exchange if named.is_some() => is_in(named),
-            Channel::Exchange => is_added || is_in(chosen),
+            Channel::Peers if is_added => None,
+            _ if omits(named) => saved.or(Some(Withheld::NotNamed)),
+            Channel::Peers | Channel::Exchange if named.is_some() => None,
+            _ => saved,
         }
     }
 }

@@ -11,10 +11,10 @@ use super::proto::links::address::port;
 use super::proto::wire::{NAME_MAX, check_zone};
 use super::settings::{Settings, parse_addresses, parse_peer_address, parse_peer_with_port};
 use super::transport::DEFAULT_PORT;
-use crate::keys::{KeyFileUse, Keyring, NETWORK_KEY};
+use crate::keys::{KeyFileUse, Keyring};
 use crate::model::{SavedSpaces, ServerLimits, SpaceName};
 use crate::process::{Capability, Joined, NetworkCall, PreparedNetwork};
-use crate::store::{Cluster, Ticket};
+use crate::store::{Cluster, NodeSpaces, SpacePolicy, Ticket};
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
 /// The network settings of a node. By default, it listens on all interfaces, replicates all spaces,
@@ -60,14 +60,18 @@ enum Start {
     ForCommand,
     WhenNeeded,
     FromSettings,
-    AsServer,
+    AsServer {
+        keeps_limits: bool,
+    },
     /// Like `AsServer`, after the store was handed over and opened again.
-    AsServerAgain,
+    AsServerAgain {
+        keeps_limits: bool,
+    },
 }
 
 impl Start {
     fn is_immediate(self) -> bool {
-        matches!(self, Self::Now | Self::ForCommand | Self::AsServer)
+        matches!(self, Self::Now | Self::ForCommand | Self::AsServer { .. })
     }
 
     fn settings(self, config: &Config, zone: Option<String>) -> Result<Settings> {
@@ -79,7 +83,7 @@ impl Start {
             peers: peers.collect::<Result<_>>()?,
             keeps_saved_peers: matches!(
                 self,
-                Self::WhenNeeded | Self::ForCommand | Self::AsServerAgain
+                Self::WhenNeeded | Self::ForCommand | Self::AsServerAgain { .. }
             ),
             mdns: config.mdns,
             spaces: config.spaces.as_deref().map(names).transpose()?,
@@ -87,10 +91,19 @@ impl Start {
             zone,
             is_offline: false,
             limits: None,
+            keeps_limits: matches!(
+                self,
+                Self::AsServer { keeps_limits: true } | Self::AsServerAgain { keeps_limits: true }
+            ),
+            is_temporary: match self {
+                Self::ForCommand | Self::WhenNeeded => true,
+                Self::FromSettings => config.peers.is_empty(),
+                Self::Now | Self::AsServer { .. } | Self::AsServerAgain { .. } => false,
+            },
         };
         if matches!(
             self,
-            Self::AsServer | Self::AsServerAgain | Self::FromSettings
+            Self::AsServer { .. } | Self::AsServerAgain { .. } | Self::FromSettings
         ) {
             settings.limits = Some(ServerLimits {
                 spaces: settings.spaces.clone(),
@@ -117,7 +130,66 @@ impl Cluster<'_> {
     /// Like [`Cluster::connect`], but replaces the [`ServerLimits`] instead of inheriting them.
     #[doc(hidden)]
     pub fn connect_as_server(&self, config: Config) -> Result<()> {
-        self.start_network(config, None, Start::AsServer)
+        self.connect_server(config, None, false)
+    }
+
+    /// Like [`Cluster::connect_as_server`], in `zone`. With `keeps_limits`, only the limits that
+    /// `config` sets are replaced. Changes no limit if it fails.
+    #[doc(hidden)]
+    pub fn connect_server(
+        &self,
+        config: Config,
+        zone: Option<String>,
+        keeps_limits: bool,
+    ) -> Result<()> {
+        zone.as_deref().map_or(Ok(()), check_zone)?;
+        self.start_network(config, zone, Start::AsServer { keeps_limits })
+    }
+
+    /// Removes the last server's limit on spaces. The node must not have started.
+    #[doc(hidden)]
+    pub fn lift_space_limit(&self) -> Result<()> {
+        let mut saved = self.saved_spaces()?;
+        if saved.limits.spaces.take().is_some() {
+            self.files().save_spaces(&saved)?;
+        }
+        Ok(())
+    }
+
+    /// Replaces [`Config::spaces`] of the node that this process runs, if it runs one.
+    #[doc(hidden)]
+    pub fn reconnect_with_spaces(&self, spaces: &[String]) -> Result<()> {
+        let names = spaces.iter().map(|name| SpaceName::new(name));
+        let names = names.collect::<Result<_, _>>()?;
+        if let Some(network) = self.store.local().and_then(|local| local.network()) {
+            self.store.override_spaces(spaces.to_vec());
+            network.set_spaces(names)?;
+        }
+        Ok(())
+    }
+
+    /// Gathers all that decides which spaces leave this machine. The store need not be connected.
+    #[doc(hidden)]
+    pub fn space_policy(&self) -> Result<SpacePolicy> {
+        let is_too_old = |error: &Error| error.reason() == Some(ErrorReason::ProcessTooOld);
+        let ignores_saved =
+            || self.store.is_attached() && self.placement().is_err_and(|error| is_too_old(&error));
+        let node = match self.space_filter() {
+            Ok(spaces) if !self.can_choose_spaces()? && ignores_saved() => {
+                NodeSpaces::Older(spaces)
+            }
+            Ok(Some(spaces)) => NodeSpaces::Only(spaces),
+            Ok(None) => NodeSpaces::Saved,
+            Err(error) if error.kind() == ErrorKind::NotConnected => NodeSpaces::Saved,
+            Err(error) if is_too_old(&error) => NodeSpaces::Unknown(error),
+            Err(error) => return Err(error),
+        };
+        Ok(SpacePolicy {
+            store: self.store.clone(),
+            saved: self.saved_spaces()?,
+            node,
+            requested: None,
+        })
     }
 
     /// Saves the limits of a store that has never been connected. Leaves any other store alone.
@@ -125,12 +197,10 @@ impl Cluster<'_> {
     pub fn set_first_limits(&self, limits: impl FnOnce() -> Result<ServerLimits>) -> Result<()> {
         let files = self.files();
         match files.keyring.directory() {
-            Some(directory) if !directory.join(NETWORK_KEY).exists() => {
-                files.save_spaces(&SavedSpaces {
-                    limits: limits()?,
-                    ..files.read_spaces()?
-                })
-            }
+            Some(_) if !self.membership().has_used_network() => files.save_spaces(&SavedSpaces {
+                limits: limits()?,
+                ..files.read_spaces()?
+            }),
             _ => Ok(()),
         }
     }
@@ -224,7 +294,7 @@ impl Cluster<'_> {
         let network = local()?.network();
         if let Some(network) = network {
             if start.is_immediate() {
-                network.listen()?;
+                network.listen(settings.is_temporary)?;
             }
             drop(network);
             // The running node keeps its settings, and a reconnect must use the same ones.
@@ -246,16 +316,16 @@ impl Cluster<'_> {
         }
 
         // A node that is limited to some spaces does not replicate the names.
-        if matches!(start, Start::Now | Start::AsServer | Start::FromSettings)
-            && config.spaces.is_none()
+        if matches!(
+            start,
+            Start::Now | Start::AsServer { .. } | Start::FromSettings
+        ) && config.spaces.is_none()
         {
             self.record_name(&config.name);
         }
 
+        let was_connected = self.membership().has_used_network();
         let local = local()?;
-        let was_connected = local
-            .folder()
-            .is_some_and(|path| path.join(NETWORK_KEY).exists());
         let launcher = Launcher::new(&local, files, settings);
         if start.is_immediate() {
             launcher.start(&local)?;
@@ -273,13 +343,13 @@ impl Cluster<'_> {
         // Reconnect if this process hands the store over and later reopens it.
         let start = match start {
             Start::Now | Start::ForCommand => Start::WhenNeeded,
-            Start::AsServer => Start::AsServerAgain,
+            Start::AsServer { keeps_limits } => Start::AsServerAgain { keeps_limits },
             other => other,
         };
-        self.store.after_hand_over(move |store| {
-            store
-                .cluster()
-                .start_network(config.clone(), zone.clone(), start)
+        self.store.after_hand_over(move |store, spaces| {
+            let mut config = config.clone();
+            config.spaces = spaces.or(config.spaces);
+            store.cluster().start_network(config, zone.clone(), start)
         });
         Ok(())
     }

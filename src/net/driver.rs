@@ -4,6 +4,7 @@
 //! inputs. The one exception is saving the network's own small files.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError};
 use std::sync::{Arc, Weak};
@@ -85,14 +86,9 @@ pub async fn run(
     }
 }
 
-/// Replaces the `saved` limits with those of a server, or applies them to any other program.
-fn with_limits(settings: &Settings, saved: &mut ServerLimits) -> Result<Settings> {
+/// Applies the `saved` limits to whatever `settings` leave open.
+fn with_limits(settings: &Settings, saved: &ServerLimits) -> Result<Settings> {
     let mut settings = settings.clone();
-    if let Some(own) = &settings.limits {
-        saved.clone_from(own);
-        return Ok(settings);
-    }
-
     settings.mdns &= !saved.no_mdns;
     if settings.listen.is_empty() && !settings.is_offline {
         let inherited = parse_addresses(&saved.listen)
@@ -142,6 +138,8 @@ struct Driver {
     /// The id of this node's replica name, while a clone has it.
     yielded_name: Option<ReplicaId>,
     restart: Option<Restart>,
+    /// Whether the store is marked as one that has never used the network.
+    is_private: bool,
     awaits_first_sync: Arc<AtomicBool>,
 }
 
@@ -154,10 +152,12 @@ impl Driver {
             settings,
             ..
         } = resources;
+        let is_private = files.mark_if_private();
         let key = ClusterKey(files.keyring.start()?.bytes);
         let mut saved = files.saved()?;
         files.copy_policy();
-        let settings = &with_limits(settings, &mut saved.spaces.limits)?;
+        saved.spaces.limits = settings.limits_after(&saved.spaces.limits);
+        let settings = &with_limits(settings, &saved.spaces.limits)?;
         let spaces = saved.spaces.clone();
         saved.zone = settings.zone.clone().unwrap_or(saved.zone);
         if settings.is_offline || (settings.peers.is_empty() && !settings.keeps_saved_peers) {
@@ -205,6 +205,7 @@ impl Driver {
             next_call: 0,
             yielded_name: named.filter(|replica| *replica != writer.id()),
             restart: None,
+            is_private,
             awaits_first_sync: resources.awaits_first_sync.clone(),
         };
         driver.perform_all(outputs);
@@ -213,6 +214,9 @@ impl Driver {
             .transport
             .listen(settings, ports, &driver.state)
             .await?;
+        if !settings.is_temporary {
+            driver.end_privacy();
+        }
         // A node must also start on a full disk.
         if settings.limits.is_some()
             && let Err(error) = files.save_spaces(&spaces)
@@ -291,8 +295,23 @@ impl Driver {
     }
 
     fn handle(&mut self, input: Input) {
+        let peer = match &input {
+            Input::Connected(connected) => Some(connected.peer),
+            _ => None,
+        };
         let outputs = self.state.handle(input, now());
+        // The mark goes before any data does.
+        if peer.is_some_and(|peer| self.state.is_connected(&peer)) {
+            self.end_privacy();
+        }
         self.perform_all(outputs);
+    }
+
+    /// Records that the store is a member of its cluster.
+    fn end_privacy(&mut self) {
+        if mem::take(&mut self.is_private) {
+            self.files.clear_mark();
+        }
     }
 
     /// Performs outputs in order. Synchronous results are fed back into the state machine, and the
@@ -315,6 +334,9 @@ impl Driver {
             Output::SaveKey(call, key) => {
                 let old = self.state.cluster_key().family_key();
                 let result = self.files.keyring.replace(&old, &key.family_key());
+                if result.is_ok() {
+                    self.end_privacy();
+                }
                 Some(Input::Saved(Some(call), result))
             }
             Output::Reply(call, result) => {
@@ -334,6 +356,10 @@ impl Driver {
         match request {
             Request::Query(query) => {
                 let _ = reply.send(self.answer(query));
+            }
+            Request::EndPrivacy => {
+                self.end_privacy();
+                let _ = reply.send(encoded(&()));
             }
             Request::Command(command) => self.execute(command, reply),
             Request::RotateKey => match self.files.keyring.successor_of(self.state.cluster_key().0)

@@ -40,7 +40,7 @@ pub struct Handle {
     store: Weak<Local>,
     writer: Writer,
     files: Files,
-    settings: Settings,
+    settings: Mutex<Settings>,
     awaits_first_sync: Arc<AtomicBool>,
 }
 
@@ -61,37 +61,34 @@ impl Handle {
         files: Files,
         settings: Settings,
     ) -> Result<Self> {
+        let is_offline = settings.is_offline;
         let handle = Self {
             driver: Mutex::default(),
             store,
             writer,
             files,
-            settings,
+            settings: Mutex::new(settings),
             awaits_first_sync: Arc::default(),
         };
-        *lock(&handle.driver) = handle.spawn(handle.settings.is_offline)?;
+        *lock(&handle.driver) = handle.spawn(is_offline)?;
         Ok(handle)
     }
 
     fn spawn(&self, is_offline: bool) -> Result<DriverThread> {
         let (sender, requests) = unbounded_channel();
         let (ready, started) = mpsc::sync_channel(1);
-        let peers = if is_offline {
-            Vec::new()
-        } else {
-            self.settings.peers.clone()
-        };
-        resolver::start(&peers, &sender.downgrade()).map_err(cannot_start)?;
+        let mut settings = lock(&self.settings).clone();
+        settings.is_offline = is_offline;
+        if is_offline {
+            settings.peers.clear();
+        }
+        resolver::start(&settings.peers, &sender.downgrade()).map_err(cannot_start)?;
         let resources = Resources {
             store: self.store.clone(),
             writer: self.writer.clone(),
             files: self.files.clone(),
             awaits_first_sync: self.awaits_first_sync.clone(),
-            settings: Settings {
-                peers,
-                is_offline,
-                ..self.settings.clone()
-            },
+            settings,
         };
 
         let runtime = runtime::Builder::new_current_thread()
@@ -149,11 +146,19 @@ impl Handle {
         self.restart(&mut lock(&self.driver), false)
     }
 
-    /// Executes a call. After a `leave`, an invitation or a join opens the port unless it fails.
+    /// Executes a call. For a store that is in no cluster, an invitation or a join opens the port
+    /// unless it fails.
     fn execute(&self, call: NetworkCall) -> Result<Vec<u8>> {
-        let was_offline = call.enters_cluster() && self.set_offline(false)?;
+        if !call.enters_cluster() {
+            return self.dispatch(call);
+        }
+
+        let was_offline = self.set_offline(false)?;
         let result = self.dispatch(call);
-        if was_offline && self.files.keyring.has_left()? {
+        let is_temporary = lock(&self.settings).is_temporary;
+        if was_offline && self.files.keyring.has_left()?
+            || result.is_err() && is_temporary && self.files.is_private()
+        {
             self.set_offline(true)?;
         }
         result
@@ -172,6 +177,7 @@ impl Handle {
             NetworkCall::Addresses => query(Query::Addresses),
             NetworkCall::Invite(addresses) => {
                 let ticket = query(Query::Invite(parse_addresses(&addresses)?))?;
+                self.request(Request::EndPrivacy, CALL_TIMEOUT)?;
                 keyring.record_invitation().map(|()| ticket)
             }
             NetworkCall::SettingsProblem => unreachable!("the store answers this call itself"),
@@ -233,7 +239,8 @@ impl Handle {
             NetworkCall::JoinOffline(ticket, replace) => {
                 let Ticket { key, .. } = ticket.parse()?;
                 keyring.check_join(&key.family_key())?;
-                command(Command::JoinOffline { key, replace })
+                command(Command::JoinOffline { key, replace })?;
+                self.request(Request::EndPrivacy, CALL_TIMEOUT)
             }
             NetworkCall::Sync(address, timeout) => {
                 let sync = Request::Command(Command::SyncWith(parse_address(&address)?, timeout));
@@ -301,8 +308,19 @@ impl Network for Handle {
         lock(&self.driver).requests = None;
     }
 
-    fn listen(&self) -> Result<()> {
-        self.set_offline(false).map(drop)
+    fn listen(&self, is_temporary: bool) -> Result<()> {
+        self.set_offline(false)?;
+        if !is_temporary {
+            self.request(Request::EndPrivacy, CALL_TIMEOUT)?;
+        }
+        Ok(())
+    }
+
+    fn set_spaces(&self, spaces: Vec<SpaceName>) -> Result<()> {
+        let mut driver = lock(&self.driver);
+        lock(&self.settings).spaces = Some(spaces);
+        let is_offline = driver.is_offline;
+        self.restart(&mut driver, is_offline).map(drop)
     }
 
     fn call(&self, call: NetworkCall) -> Result<Vec<u8>> {

@@ -95,7 +95,7 @@ impl PreparedNetwork for Launcher {
 
     fn selects(&self, space: &SpaceName) -> Result<bool> {
         let mut saved = self.files.read_spaces()?;
-        saved.limits = self.settings.limits.clone().unwrap_or(saved.limits);
+        saved.limits = self.settings.limits_after(&saved.limits);
         Ok(saved.selects(space, Channel::Peers, self.spaces()))
     }
 

@@ -13,13 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use super::proto::Saved;
 use crate::directory::PrivateFile;
-use crate::keys::{KeyFileUse, Keyring, NETWORK_KEY};
+use crate::keys::{KeyFileUse, Keyring, Membership, NETWORK_KEY, PEERS, record_exchange};
 use crate::model::SavedSpaces;
 use crate::process::Admission;
 use crate::writer::{Error, Result};
-
-/// The file that holds [`Saved`].
-const PEERS: &str = "peers.json";
 
 /// The file that holds [`Saved::spaces`]. Older versions would omit that field when they rewrite
 /// [`PEERS`].
@@ -40,6 +37,16 @@ struct WithPolicy<T> {
     #[serde(flatten)]
     content: T,
     policy: Option<Policy>,
+}
+
+/// The content of [`PEERS`], apart from the policy.
+#[derive(Default, Serialize, Deserialize)]
+struct Marked<T> {
+    #[serde(flatten)]
+    saved: T,
+    /// See [`Membership`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_private: bool,
 }
 
 /// A missing file has the oldest policy.
@@ -106,10 +113,8 @@ impl Files {
     }
 
     fn read_peers(&self) -> Result<Saved> {
-        let WithPolicy {
-            mut content,
-            policy,
-        } = self.peers_file()?;
+        let WithPolicy { content, policy } = self.peers_file()?;
+        let mut content = content.saved;
         if let (Some(own), Some(other)) = (policy, policy_in(self.spaces_file()))
             && other.revision > own.revision
         {
@@ -132,7 +137,7 @@ impl Files {
         Ok(content)
     }
 
-    fn peers_file(&self) -> Result<WithPolicy<Saved>> {
+    fn peers_file(&self) -> Result<WithPolicy<Marked<Saved>>> {
         self.peers.read_json(
             "delete it and join again; the node forgets its peers and its zone, and accepts every \
              node that has the cluster key unless spaces.json has a copy of its admission policy",
@@ -179,10 +184,58 @@ impl Files {
         self.keyring.flush()?;
         self.identity.flush()?;
         let spaces = self.read_spaces().unwrap_or_else(|_| saved.spaces.clone());
-        write(&self.peers, saved, &self.policy(saved.admission, spaces))?;
+        self.write_peers(saved, &self.policy(saved.admission, spaces))?;
 
         // Written last, so that the spaces are unchanged if this method fails.
         self.save_spaces(&saved.spaces)
+    }
+
+    /// Keeps the mark, unless the node has had contact with a peer.
+    fn write_peers(&self, saved: &Saved, policy: &Policy) -> io::Result<()> {
+        let has_contact = saved.peers.iter().any(|peer| peer.last_contact.is_some());
+        let is_private =
+            !has_contact && self.peers_file().is_ok_and(|file| file.content.is_private);
+        write(&self.peers, &Marked { saved, is_private }, policy)
+    }
+
+    /// Returns whether the store is on disk, is not a shared one, and has never used the network.
+    pub fn is_private(&self) -> bool {
+        let has_used_network = |directory| Membership::of(directory).has_used_network();
+        !self.keyring.directory().is_none_or(has_used_network)
+            && self.keyring.shared_key() == Ok(None)
+    }
+
+    /// Marks the store if it [is private](Files::is_private), before a node creates its keys.
+    /// Returns whether it is. A node must also start on a full disk, so a failure is only logged.
+    pub fn mark_if_private(&self) -> bool {
+        let Some(directory) = self.keyring.directory().filter(|_| self.is_private()) else {
+            return false;
+        };
+        let has_remotes = Membership::of(directory) == Membership::RemotesOnly;
+        let mut result = self.set_mark(true);
+        if has_remotes {
+            result = result.and_then(|()| Ok(record_exchange(directory)?));
+        }
+        if let Err(error) = result {
+            tracing::warn!(%error, "cannot record that this store has no peers yet");
+        }
+        true
+    }
+
+    /// A failure is only logged, because the next save after a contact also clears the mark.
+    pub fn clear_mark(&self) {
+        if let Err(error) = self.set_mark(false) {
+            tracing::warn!(%error, "cannot record that this store is in a cluster");
+        }
+    }
+
+    fn set_mark(&self, is_private: bool) -> Result<()> {
+        let mut file = self.peers_file()?;
+        if file.content.is_private != is_private {
+            file.content.is_private = is_private;
+            self.peers.write_json(&file)?;
+        }
+        Ok(())
     }
 
     pub fn save_spaces(&self, spaces: &SavedSpaces) -> Result<()> {
@@ -206,7 +259,7 @@ impl Files {
         let copied = self.saved().and_then(|saved| {
             let policy = self.policy(saved.admission, saved.spaces.clone());
             if policy_in(self.peers_file()).unwrap_or_default() != policy {
-                write(&self.peers, &saved, &policy)?;
+                self.write_peers(&saved, &policy)?;
             }
             if policy_in(self.spaces_file()).unwrap_or_default() != policy {
                 write(&self.spaces, &saved.spaces, &policy)?;

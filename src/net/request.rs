@@ -19,6 +19,8 @@ pub enum Request {
     Separate(Option<u64>),
     /// Switches to a successor of the ordinary key that is current at that moment.
     RotateKey,
+    /// Records that the store is a member of its cluster.
+    EndPrivacy,
     /// Switches to the key in the store's key file, if that has changed.
     ReloadKey,
     /// Connects to a node of this cluster, with the key that is current at that moment.

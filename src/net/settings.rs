@@ -33,6 +33,21 @@ pub struct Settings {
     pub is_offline: bool,
     /// The limits that a server saves for other programs. `None` inherits the saved ones.
     pub limits: Option<ServerLimits>,
+    /// Whether a server keeps each saved limit that `limits` leaves open.
+    pub keeps_limits: bool,
+    /// Whether the node runs only for a call, so that its start does not end a store's privacy.
+    pub is_temporary: bool,
+}
+
+impl Settings {
+    /// Returns the limits that apply to this node, given the `saved` ones.
+    pub fn limits_after(&self, saved: &ServerLimits) -> ServerLimits {
+        match &self.limits {
+            Some(own) if self.keeps_limits => own.or(saved),
+            Some(own) => own.clone(),
+            None => saved.clone(),
+        }
+    }
 }
 
 /// Parses an entry of [`ConnectionSettings::peers`](crate::ConnectionSettings::peers).

@@ -15,7 +15,7 @@ use super::request::{Effect, decode};
 use super::status::{Incarnations, QuickStatus, SpaceStatus, Status};
 use crate::deletion::{Eraser, RecentTombstones, Retractor};
 use crate::directory::{StoreDir, read_only, replace_file};
-use crate::keys::{FamilyKey, Keyring, NETWORK_KEY, SharedKey};
+use crate::keys::{FamilyKey, Keyring, Membership, NETWORK_KEY, SharedKey};
 use crate::model::{ReplicaId, SpaceName};
 use crate::search::Search;
 use crate::storage::{Files, LogDirectory, MemoryIndex, TemporaryFiles};
@@ -295,10 +295,10 @@ impl Local {
         };
         self.eraser.erase(erasure, share)?;
 
-        let has_identity = |folder: &Path| folder.join(NETWORK_KEY).exists();
+        let is_member = |folder: &Path| Membership::of(folder).has_used_network();
         let prepared = lock(&self.prepared_network).clone();
         let has_peers = prepared.is_some_and(|network| network.has_peers());
-        Ok(self.network().is_some() || has_peers || self.folder().is_some_and(has_identity))
+        Ok(self.network().is_some() || has_peers || self.folder().is_some_and(is_member))
     }
 
     /// The application's spaces, excluding hidden ones.

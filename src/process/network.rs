@@ -23,9 +23,13 @@ use crate::writer::{Error, ErrorKind, Result};
 pub trait Network: Send + Sync {
     /// Closes all connections and cancels running calls. Later calls fail.
     fn end(&self);
-    /// Opens the port again if leaving the cluster has closed it.
+    /// Opens the port again if leaving the cluster or a failed join has closed it. Unless the node
+    /// `is_temporary`, the store is a member of its cluster from then on.
     #[cfg(feature = "net")]
-    fn listen(&self) -> Result<()>;
+    fn listen(&self, is_temporary: bool) -> Result<()>;
+    /// Restarts the node with another `Config::spaces`.
+    #[cfg(feature = "net")]
+    fn set_spaces(&self, spaces: Vec<SpaceName>) -> Result<()>;
     /// Executes a call and returns the encoded response.
     fn call(&self, call: NetworkCall) -> Result<Vec<u8>>;
 }
@@ -448,7 +452,7 @@ pub enum Decision {
 pub fn no_network() -> Error {
     Error::new(
         ErrorKind::NotConnected,
-        "this store is not connected to its peers: run `consilience serve`. If another program has \
-         the store open, stop it first or call `Cluster::connect` in it",
+        "this store is not connected to its peers: run `consilience serve --keep-limits`. If \
+         another program has the store open, stop it first or call `Cluster::connect` in it",
     )
 }

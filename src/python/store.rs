@@ -369,8 +369,8 @@ impl Store {
         wait(move || first_error(home.sync_remotes(None)?))
     }
 
-    /// Starts networking with custom settings. The store must have been opened with
-    /// `connect=False`, because a running node keeps its settings. The limits of the last
+    /// Starts networking with custom settings. Open the store with `connect=False` first, because
+    /// a running node keeps all settings but `spaces` and `zone`. The limits of the last
     /// `consilience serve` narrow `mdns`, and the defaults of `listen` and `spaces`.
     ///
     /// - `name`: the name under which peers show this node.
@@ -379,8 +379,10 @@ impl Store {
     /// - `mdns`: whether to discover peers on the local network.
     /// - `cluster_key`: the file with the cluster's secret key, if it is not in the store.
     /// - `spaces`: the spaces to sync. Defaults to those that `consilience join` has saved, or else
-    ///   to all. With an empty list, the node syncs only the spaces from `add_space`. The list is
-    ///   not saved: use `pause_space` to keep a space out of later syncs.
+    ///   to all. With an empty list, the node syncs only the spaces from `add_space`. This limit
+    ///   lasts only for this connection. To save one, call `pause_space`, or start a server with
+    ///   `consilience serve --replicate`. If `open` has already connected the store, other spaces
+    ///   may have been sent, and this call warns of that.
     /// - `zone`: the location of this node, such as a home network. In a large cluster, most
     ///   traffic stays within a zone.
     #[pyo3(signature = (*, name=None, listen=None, peers=None, mdns=true, cluster_key=None, spaces=None, zone=None))]
@@ -395,6 +397,7 @@ impl Store {
         spaces: Option<Vec<String>>,
         zone: Option<String>,
     ) -> PyResult<()> {
+        let limit = spaces.clone();
         let name = name.unwrap_or_else(consilience_cli::host_name);
         let listen = listen.unwrap_or_default();
         let peers = peers.unwrap_or_default();
@@ -407,15 +410,26 @@ impl Store {
             spaces,
             ..Config::default()
         };
-        self.call(|store| {
+        let result = self.call(|store| {
             if let Some(directory) = store.status_without_roots()?.folder
                 && let Some(warning) = missed_keys_warning(store, &directory, &config)
             {
                 tracing::warn!("{warning}");
             }
+            if let Some(spaces) = &limit {
+                store.cluster().reconnect_with_spaces(spaces)?;
+            }
             store.cluster().connect(config)?;
             zone.map_or(Ok(()), |zone| store.cluster().set_zone(zone))
-        })
+        });
+        // The limit applies first, because a program can turn warnings into errors.
+        if limit.is_some() && self.connect {
+            warn(
+                "`open` has already connected the store, so other spaces may have been sent: use \
+                 `open(connect=False)` before `connect(spaces=...)`",
+            )?;
+        }
+        result
     }
 
     /// Returns the status of the other nodes.

@@ -5,6 +5,7 @@
 
 pub mod names;
 pub mod peer_id;
+pub mod policy;
 pub mod ticket;
 
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ use self::peer_id::PeerId;
 use self::ticket::Ticket;
 use super::handle::Store;
 use super::space::Space;
-use crate::keys::{Keyring, SharedKey};
+use crate::keys::{Keyring, Membership, SharedKey, has_run_node};
 use crate::model::SpaceName;
 use crate::process::{
     Admission, Call, ConfiguredPeer, Decision, NetworkCall, PeerStatus, ReplacedPeer,
@@ -55,6 +56,19 @@ impl Cluster<'_> {
     /// [`Maintenance::separate`](crate::Maintenance::separate).
     pub fn peer_id(&self) -> Result<PeerId> {
         self.store.network(&NetworkCall::peer_id())?.parse()
+    }
+
+    /// Returns how the store is connected to other nodes. The store need not be connected.
+    #[doc(hidden)]
+    pub fn membership(&self) -> Membership {
+        let directory = self.store.access().folder();
+        directory.map_or(Membership::Private, |directory| Membership::of(&directory))
+    }
+
+    /// Returns whether a node has saved any state, such as a peer id or an admission policy.
+    #[doc(hidden)]
+    pub fn has_run_node(&self) -> bool {
+        matches!(self.store.access().folder(), Some(directory) if has_run_node(&directory))
     }
 
     /// Returns the names of all known nodes, keyed by replica id. See

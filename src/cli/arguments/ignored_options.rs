@@ -46,8 +46,8 @@ const RULES: &[Rule] = &[
     Rule {
         commands: commands![Sync],
         options: &["space"],
-        when: When::Always,
-        reason: "this command syncs every replicated space. `--space NAME serve` syncs only one",
+        when: When::With(&["address"]),
+        reason: "this command syncs every replicated space with that peer",
     },
     Rule {
         commands: commands![Peers, Admit, Revoke, Forget, Leave, Isolate],

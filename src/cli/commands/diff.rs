@@ -9,7 +9,7 @@ use std::path::Path;
 
 use consilience::{Channel, Space, SpaceName, Store};
 use consilience_memory::backup::{missing_authors, missing_pins, shared_id};
-use consilience_memory::support::store::{DEFAULT_SPACE, default_if_offline, shared_spaces};
+use consilience_memory::support::store::{DEFAULT_SPACE, shared_spaces};
 use consilience_memory::support::text::shorten;
 use itertools::Itertools;
 use serde_json::{Value, json};
@@ -172,11 +172,9 @@ fn report_missing(
         return Ok(missing);
     }
 
-    let saved = other.cluster().saved_spaces()?;
-    let running = default_if_offline(other.cluster().space_filter())?;
+    let policy = other.cluster().space_policy()?;
     for name in names {
-        if saved.allows(&name, Channel::Peers, running.as_deref())
-            && !is_dropped(other, name.as_str())
+        if policy.withholds(&name, Channel::Peers).is_none()
             && !holder.existing_space(&name)?.is_empty()?
         {
             missing.push(name);

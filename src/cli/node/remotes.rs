@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use consilience::{Channel, Store, Ticket};
+use consilience::{Channel, Space, SpaceName, Store, Ticket};
 use consilience_memory::remotes::{Link, Location, Remotes};
 use consilience_memory::sharing::{PERSONAL, SharedMemories, SharedMemory};
 use consilience_memory::support::store::saved_peers;
@@ -50,7 +50,7 @@ pub fn explain_ticket(
                 quoted(&location)
             ),
             None => format!(
-                "Join a new machine while this one runs `serve` or an assistant, and then add \
+                "Join a new machine while this one runs a server or an assistant, and then add \
                  {location} with `remote add`"
             ),
         };
@@ -95,24 +95,19 @@ pub fn explain_local_write(store: &Store, directory: &Path, cli: &Cli) {
     }
 }
 
-/// After an erasure in the store in `directory`, says that its remotes still hold the data.
-pub fn explain_erasure(store: &Store, directory: &Path, cli: &Cli) {
-    if !links(store, directory).is_empty() {
+/// After an erasure in `space`, says that the next sync takes it to the remotes, if it does.
+pub fn explain_erasure(space: &Space, directory: &Path, cli: &Cli) {
+    let store = space.store();
+    let is_withheld = match (store.cluster().space_policy(), SpaceName::new(space.name())) {
+        (Ok(policy), Ok(name)) => policy.withholds(&name, Channel::Remote).is_some(),
+        _ => false,
+    };
+    if !is_withheld && !links(store, directory).is_empty() {
         let sync = cli.hint("sync");
         say!(
             "the remotes and their local caches keep encrypted copies until the next sync: run \
              `{sync}` now. Other machines erase the data when they sync"
         );
-        let cluster = store.cluster();
-        let saved = cluster.saved_spaces().unwrap_or_default();
-        let running = cluster.space_filter().unwrap_or_default();
-        let running = running.as_deref().filter(|_| store.is_attached());
-        if !saved.allows_all(Channel::Remote, running) {
-            say!(
-                "warning: this machine does not sync all spaces. The erasure of a paused or \
-                 excluded space reaches the remotes only after `placement add`"
-            );
-        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Which spaces other nodes receive from a store, described for the user before they are shared.
 
 use consilience::{
-    Channel, Claim, ErrorKind, ErrorReason, SavedSpaces, SpaceName, SpaceStatus, Store,
+    Channel, Claim, ErrorKind, ErrorReason, SpaceName, SpacePolicy, SpaceStatus, Store, Withheld,
 };
 use consilience_memory::sharing::{describe_spaces, describe_upload};
 use consilience_memory::support::store::describe_erasures;
@@ -10,7 +10,6 @@ use consilience_memory::support::text::quoted;
 use crate::failure::{Code, Result, ensure, require};
 use crate::options::Cli;
 use crate::stores::shared::attached_names;
-use crate::stores::source::is_dropped;
 use crate::ui::terminal::{Streams, confirm_if_interactive, is_interactive, say};
 
 // The options that limit a node to some spaces, as alternatives to `--space`. This is not a doc
@@ -82,7 +81,7 @@ pub fn replicated_names(names: &[String]) -> Result<Vec<SpaceName>> {
     Ok(spaces)
 }
 
-/// The spaces that a node is configured to replicate. [`SavedSpaces`] take precedence.
+/// The spaces that a node is configured to replicate. The saved placement takes precedence.
 pub enum Filter {
     /// The spaces that `join` has saved, or else every space, including those created later.
     All,
@@ -147,48 +146,27 @@ impl Filter {
 
 /// Whether the spaces of the running node are just those that the store has saved.
 fn is_saved_choice(running: &[SpaceName], store: &Store) -> Result<bool> {
-    let saved = saved_spaces(store)?;
-    if saved.limits.spaces.is_some() {
+    let saved = store.cluster().saved_spaces()?;
+    let (Some(chosen), None) = (&saved.chosen, &saved.limits.spaces) else {
         return Ok(false);
-    }
-    let is_running = |space: &SpaceName| {
-        running.contains(space) || !saved.includes(space) || is_dropped(store, space.as_str())
     };
-    let has_all = saved
-        .chosen
-        .as_ref()
-        .is_some_and(|chosen| chosen.iter().all(is_running));
-    Ok(has_all && running.iter().all(|space| saved.includes(space)))
+    let policy = store.cluster().space_policy()?.ignoring_node();
+    let is_sent = |space| policy.withholds(space, Channel::Peers).is_none();
+    let mut expected = chosen.iter().filter(|space| is_sent(space));
+    Ok(expected.all(|space| running.contains(space)) && running.iter().all(is_sent))
 }
 
-/// Reads the saved effects of `join`, `placement add` and `placement pause`.
-pub fn saved_spaces(store: &Store) -> Result<SavedSpaces> {
-    match store.cluster().placement() {
-        // A node of an older version ignores them.
-        Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => {
-            Ok(SavedSpaces::default())
-        }
-        _ => Ok(store.cluster().saved_spaces()?),
+/// Returns what must follow `serve` in our advice, because a plain `serve` lifts the saved limits.
+pub fn keep_limits(store: &Store) -> &'static str {
+    match store.cluster().saved_spaces() {
+        Ok(saved) if saved.limits.is_empty() => "",
+        _ => " --keep-limits",
     }
 }
 
-/// Returns the arguments that start a server with the saved limits. A plain `serve` lifts them.
+/// Returns the arguments that start a server with the saved limits.
 pub fn serve_again(store: &Store) -> String {
-    let limits = store.cluster().saved_spaces().unwrap_or_default().limits;
-    let mut arguments = String::from("serve");
-    if limits.spaces == Some(Vec::new()) {
-        arguments.push_str(" --no-spaces");
-    }
-    for space in limits.spaces.iter().flatten() {
-        arguments.extend([" --replicate ", &quoted(space.as_str())]);
-    }
-    for address in &limits.listen {
-        arguments.extend([" --listen ", &quoted(address)]);
-    }
-    if limits.no_mdns {
-        arguments.push_str(" --no-mdns");
-    }
-    arguments
+    format!("serve{}", keep_limits(store))
 }
 
 /// Names the limits that the node has inherited from a server that is no longer running.
@@ -198,16 +176,15 @@ pub fn report_inherited_limits(store: &Store, cli: &Cli) {
     }
     match store.cluster().saved_spaces() {
         Ok(saved) if saved.limits.is_empty() => {}
-        Ok(SavedSpaces {
-            mut limits, added, ..
-        }) => {
+        Ok(saved) => {
+            let mut limits = saved.limits;
             if let Some(spaces) = &mut limits.spaces {
-                spaces.retain(|space| !added.contains(space));
-                spaces.extend(added);
+                spaces.retain(|space| !saved.added.contains(space));
+                spaces.extend(saved.added);
             }
-            let serve = cli.hint("serve");
             say!(
-                "the limits of the last server still apply to peers: {limits}. A plain `{serve}` lifts them"
+                "the limits of the last server still apply: {limits}. A server without \
+                 --keep-limits lifts them"
             );
         }
         Err(error) => say!("cannot read this node's limits, so it shares nothing: {error}"),
@@ -219,19 +196,19 @@ pub fn report_inherited_limits(store: &Store, cli: &Cli) {
 pub fn narrowed_spaces(store: &Store, cli: &Cli) -> Result<Option<Vec<String>>> {
     let mut filter = Filter::from_option(cli.space.as_deref())?;
     if let Filter::Only(spaces) = &mut filter {
-        let saved = store.cluster().saved_spaces()?;
-        spaces.retain(|space| saved.includes(space));
+        let policy = store.cluster().space_policy()?.ignoring_node();
+        spaces.retain(|space| policy.withholds(space, Channel::Peers).is_none());
     }
     Ok(filter.to_config())
 }
 
-/// The spaces of a store that have data, split by a [`Filter`] and [`SavedSpaces`].
+/// The spaces of a store that have data, split by the answers of a [`SpacePolicy`].
 ///
 /// Local spaces and spaces that were never written to are in none of the lists.
 pub struct Scope {
     /// The spaces that peers receive.
     pub shared: Vec<SpaceStatus>,
-    /// The spaces that stay on this node only while the filter is in use.
+    /// The spaces that stay on this node only while the running program limits it.
     pub withheld: Vec<SpaceStatus>,
     /// The spaces that stay on this node because `join` or the last server has left them out.
     pub not_chosen: Vec<SpaceStatus>,
@@ -244,38 +221,32 @@ pub struct Scope {
 }
 
 impl Scope {
-    pub fn new(store: &Store, filter: &Filter, saved: &SavedSpaces) -> Result<Self> {
-        Self::of_channel(Channel::Peers, store, filter, saved)
+    /// Returns the scope of the network, as the store is now.
+    pub fn of_peers(store: &Store) -> Result<Self> {
+        Self::new(store, &store.cluster().space_policy()?, Channel::Peers)
     }
 
-    pub fn of_channel(
-        channel: Channel,
-        store: &Store,
-        filter: &Filter,
-        saved: &SavedSpaces,
-    ) -> Result<Self> {
+    pub fn new(store: &Store, policy: &SpacePolicy, channel: Channel) -> Result<Self> {
         let status = store.status_without_roots()?;
         let memories = status.folder.map(|folder| attached_names(store, &folder));
-        let mut spaces = status.spaces;
-        spaces.retain(|space| !space.name.is_local() && space.events > 0);
-
-        let named = match filter {
-            Filter::Only(spaces) => Some(&spaces[..]),
-            Filter::All | Filter::Unknown => None,
-        };
-        let mut take = |is_wanted: &dyn Fn(&SpaceName) -> bool| {
-            spaces
-                .extract_if(.., |space| is_wanted(&space.name))
-                .collect()
-        };
-        Ok(Self {
-            shared: take(&|space| saved.allows(space, channel, named)),
-            withheld: take(&|space| saved.allows(space, channel, None)),
-            paused: take(&|space| saved.paused.contains(space)),
-            not_chosen: spaces,
+        let mut scope = Self {
+            shared: Vec::new(),
+            withheld: Vec::new(),
+            not_chosen: Vec::new(),
+            paused: Vec::new(),
             memories: memories.unwrap_or_default(),
             erasures: describe_erasures(store)?,
-        })
+        };
+        for space in status.spaces.into_iter().filter(|space| space.events > 0) {
+            match policy.withholds(&space.name, channel) {
+                None => scope.shared.push(space),
+                Some(Withheld::Local | Withheld::Dropped) => {}
+                Some(Withheld::Paused) => scope.paused.push(space),
+                Some(Withheld::NotNamed) => scope.withheld.push(space),
+                Some(_) => scope.not_chosen.push(space),
+            }
+        }
+        Ok(scope)
     }
 
     /// Describes what the other nodes of a cluster receive. Returns `None` if that is nothing.

@@ -5,6 +5,7 @@ use std::path::Path;
 use consilience::Store;
 use consilience_memory::router::{is_local, is_private, public_address};
 
+use super::scope::serve_again;
 use crate::failure::Result;
 use crate::ui::terminal::say;
 
@@ -25,8 +26,12 @@ pub fn warn_about_reach(store: &Store, directory: &Path) -> Result<()> {
     {
         let hint = if store.is_attached() {
             "To invite others, forward the node's port and pass its public address with --address"
+                .into()
         } else {
-            "To invite others, run `serve --router` first"
+            format!(
+                "To invite others, run `{} --router` first",
+                serve_again(store)
+            )
         };
         say!("only machines on the same network can use this ticket. {hint}");
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 use consilience::Store;
 use consilience_memory::home::{Home, HomeOptions};
 use consilience_memory::sharing::SharedMemories;
-use consilience_memory::support::store::CLUSTER_KEY_FILE;
+use consilience_memory::support::store::has_key_in_use;
 
 use super::source::open;
 use crate::failure::{Code, Result, require};
@@ -61,7 +61,7 @@ pub fn select_memory(command: &str, usage: MemoryUse, cli: &mut Cli) -> Result<(
                 MemoryUse::SyncsOnce | MemoryUse::KeepsSyncing => home.open_shared(name)?,
                 _ => memories.open(name)?,
             };
-            if usage == MemoryUse::KeepsSyncing && cli.store()?.join(CLUSTER_KEY_FILE).exists() {
+            if usage == MemoryUse::KeepsSyncing && has_key_in_use(cli.store()?) {
                 say!(
                     "warning: with --memory, the personal store does not sync, so this machine \
                      does not learn of a removal from your other machines. Omit the option, or \

@@ -13,9 +13,7 @@ use consilience::{
 use consilience_memory::Kind;
 use consilience_memory::sharing::yield_to_server;
 use consilience_memory::support::files::{create_files_for, display_name};
-use consilience_memory::support::store::{
-    CLUSTER_KEY_FILE, DEFAULT_SPACE, NODE_KEY_FILE, shared_spaces,
-};
+use consilience_memory::support::store::{DEFAULT_SPACE, shared_spaces};
 use itertools::Itertools;
 
 use crate::failure::{Code, Context, Failure, Result};
@@ -192,7 +190,7 @@ pub fn space_to_write(cli: &Cli, store: &Store) -> Result<Space> {
 /// If no space is named, this is "default", so that a project's own memory stays separate. In
 /// stores from earlier versions and in clusters, it can instead be the only existing space.
 pub fn space_of_assistant(cli: &Cli, store: &Store) -> Result<Space> {
-    if is_dropped(store, DEFAULT_SPACE) || is_memory_elsewhere(cli, store)? {
+    if is_dropped(store, DEFAULT_SPACE) || is_memory_elsewhere(store)? {
         return space_to_write(cli, store);
     }
 
@@ -204,7 +202,7 @@ pub fn space_of_assistant(cli: &Cli, store: &Store) -> Result<Space> {
 
 /// Returns whether the store has no "default" space, but has other spaces that an assistant wrote
 /// to or that come from a cluster.
-fn is_memory_elsewhere(cli: &Cli, store: &Store) -> Result<bool> {
+fn is_memory_elsewhere(store: &Store) -> Result<bool> {
     let shared = shared_spaces(store)?;
     if shared.is_empty() || shared.iter().any(|space| *space == DEFAULT_SPACE) {
         return Ok(false);
@@ -216,17 +214,7 @@ fn is_memory_elsewhere(cli: &Cli, store: &Store) -> Result<bool> {
             return Ok(true);
         }
     }
-    Ok(cli.store()?.join(NODE_KEY_FILE).exists())
-}
-
-/// Whether the store has a key, which its first connection or sync creates.
-pub fn has_keys(store: &Store) -> bool {
-    let Some(directory) = store.directory() else {
-        return false;
-    };
-    [NODE_KEY_FILE, CLUSTER_KEY_FILE]
-        .iter()
-        .any(|key| directory.join(key).exists())
+    Ok(store.cluster().membership().has_used_network())
 }
 
 pub fn is_dropped(store: &Store, space: &str) -> bool {

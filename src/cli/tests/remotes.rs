@@ -8,6 +8,7 @@ mod histories;
 mod hosts;
 mod key_histories;
 mod keys;
+mod limits;
 mod lost_files;
 mod repository;
 mod saved_spaces;

@@ -7,6 +7,7 @@ mod exchange;
 pub mod hostile;
 pub mod oracle;
 mod placement;
+mod privacy;
 mod replacement;
 #[cfg(target_os = "linux")]
 mod scale;

@@ -177,7 +177,7 @@ fn a_first_start_and_an_invitation_after_a_leave_survive_a_fault_at_every_step()
 fn an_adoption_and_a_merge_survive_a_fault_at_every_step() {
     at_every_step(|fault, step| {
         let node = Node::new(SETUPS[0]);
-        let (result, is_reached) = faults::with(fault, step, || node.own().adopt(&key(2)));
+        let (result, is_reached) = faults::with(fault, step, || node.own().adopt(&key(2), false));
         assert!(node.has_stored(&key(if result.is_ok() { 2 } else { 1 })));
         assert_eq!(
             node.own().former_keys().unwrap().is_empty(),

@@ -191,9 +191,9 @@ impl Hook {
     /// user's standing preferences and the project's facts, or the newest facts if the input
     /// names neither a directory nor a session.
     ///
-    /// The returned facts are recorded under `store_directory`, so a session gets each once. With
-    /// every prompt, it also gets what a new session would, and learns which of its facts have
-    /// been corrected or deleted.
+    /// The returned facts are recorded under `store_directory`, so a session gets each once, or
+    /// up to three times if it matches the prompts. With every prompt, a session also gets
+    /// what a new session would, and learns which of its facts have been corrected or deleted.
     ///
     /// Fails if a space cannot be read, or belongs to a shared memory: see [`Hook::recall_shared`].
     pub fn recall(&self, spaces: &[Space], store_directory: Option<&Path>) -> Result<String> {

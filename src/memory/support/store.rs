@@ -5,15 +5,17 @@ use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
-use consilience::{Error, ErrorKind, ErrorReason, PastChange, PeerState, Space, SpaceName, Store};
+use consilience::{
+    Error, ErrorKind, ErrorReason, Membership, PastChange, PeerState, Space, SpaceName, Store,
+};
 use serde::Deserialize;
 
 /// The space that holds the facts unless another one is named.
 pub const DEFAULT_SPACE: &str = "default";
 /// The file in a store's directory that holds its cluster key.
 pub const CLUSTER_KEY_FILE: &str = "cluster.key";
-/// The file in a store's directory that holds the identity of its node. It exists once the store
-/// has been connected.
+/// The file in a store's directory that holds the identity of its node. It exists once a node
+/// has run.
 pub const NODE_KEY_FILE: &str = "network.key";
 /// The file in a store's directory that lists the peers of its node.
 pub const PEERS_FILE: &str = "peers.json";
@@ -44,6 +46,11 @@ pub fn saved_peers(directory: &Path) -> Vec<SavedPeer> {
     serde_json::from_slice::<Saved>(&bytes)
         .unwrap_or_default()
         .peers
+}
+
+/// Returns whether other nodes may have the key in the store's own file, which remotes also use.
+pub fn has_key_in_use(directory: &Path) -> bool {
+    Membership::of(directory) != Membership::Private && directory.join(CLUSTER_KEY_FILE).exists()
 }
 
 /// Returns whether a peer in this state has answered, and is still reachable.

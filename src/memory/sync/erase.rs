@@ -13,6 +13,7 @@ use crate::facts::{Memory, erase_other_patterns};
 use crate::graph::group::fact_key;
 use crate::graph::pattern::{Kind, entity_name};
 use crate::support::store::default_if_too_old;
+use crate::sync::remotes::Remotes;
 use crate::sync::sharing::Membership;
 
 /// The result of [`Memory::erase`].
@@ -26,7 +27,8 @@ pub struct Erased {
     /// The patterns that still have erased content. Either a concurrent write has recreated them,
     /// or they are other facts with an erased text as a conflicting version.
     pub remaining: Vec<PatternId>,
-    /// Messages for the user, about `remaining` and the files that the facts were imported from.
+    /// Messages for the user, about `remaining`, the files that the facts were imported from, and
+    /// the remotes that the erasure does not reach.
     pub messages: Vec<String>,
 }
 
@@ -69,6 +71,8 @@ impl Erased {
             }
         }
 
+        messages.extend(stale_copy_warnings(space));
+
         let mut remaining = Vec::new();
         for id in &patterns {
             if let Some(pattern) = space.get(id)? {
@@ -90,6 +94,23 @@ impl Erased {
     pub fn is_complete(&self) -> bool {
         self.remaining.is_empty() && self.nodes.iter().all(|node| node.is_done)
     }
+}
+
+/// Names the remotes that keep a copy of `space` which syncs do not update. A list or a limit that
+/// cannot be read must not fail an erasure, and `status` reports it.
+fn stale_copy_warnings(space: &Space) -> Vec<String> {
+    let store = space.store();
+    let (Some(directory), Ok(policy)) = (store.directory(), store.cluster().space_policy()) else {
+        return Vec::new();
+    };
+    let links = Remotes::of_store(store, &directory, None).links();
+    let mut warnings = Vec::new();
+    for link in links.unwrap_or_default() {
+        let copies = link.stale_copies(store, &policy).unwrap_or_default();
+        let own = copies.iter().filter(|copy| copy.space == *space.name());
+        warnings.extend(own.map(|copy| link.describe(copy)));
+    }
+    warnings
 }
 
 impl Memory {

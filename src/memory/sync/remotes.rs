@@ -37,6 +37,7 @@ mod list;
 mod location;
 mod offers;
 mod overdue;
+mod stale;
 mod state;
 
 pub use self::background::BackgroundSync;
@@ -46,4 +47,5 @@ pub use self::link::{Link, LinkStatus, damaged_state_files};
 pub use self::list::{Remote, damaged_file};
 pub use self::location::Location;
 pub use self::overdue::Overdue;
+pub use self::stale::StaleCopy;
 pub use self::state::{LinkState, Obstacle};

@@ -1,7 +1,7 @@
 """Fork handling: like any other process, a child accesses open stores through its parent."""
 
+import _socket
 import os
-import socket
 import stat
 import sys
 
@@ -51,16 +51,17 @@ def _close_inherited() -> None:
 
 
 def _address(fd: int) -> object:
-    # If a default timeout is set, `socket.socket` makes the descriptor non-blocking. The parent
-    # shares that flag, so clear the timeout during the call.
-    timeout = socket.getdefaulttimeout()
-    socket.setdefaulttimeout(None)
+    # The parent shares the flag that makes a descriptor non-blocking, so this must not set it.
+    # gevent and eventlet replace `socket.socket` with a class that does, and even the type in
+    # `_socket` does if there is a default timeout.
+    timeout = _socket.getdefaulttimeout()
+    _socket.setdefaulttimeout(None)
     try:
-        inherited = socket.socket(fileno=fd)
+        inherited = _socket.socket(fileno=fd)
     finally:
-        socket.setdefaulttimeout(timeout)
+        _socket.setdefaulttimeout(timeout)
     try:
-        if inherited.type != socket.SOCK_STREAM:
+        if inherited.type != _socket.SOCK_STREAM:
             return None
         address: object = inherited.getsockname()
         return address[:2] if isinstance(address, tuple) else address

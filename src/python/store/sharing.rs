@@ -58,15 +58,10 @@ pub fn log_upload(store: &Store, ticket: &Ticket, memories: &[String]) -> Result
         return Ok(());
     }
 
-    let mut saved = cluster.saved_spaces()?;
-    // The limits of a server do not apply to a remote.
-    saved.limits.spaces = None;
-    // Without an answer, the warning names too much rather than too little.
-    let named = cluster.space_filter().unwrap_or_default();
+    let policy = cluster.space_policy()?;
     let mut spaces = store.status_without_roots()?.spaces;
     spaces.retain(|space| {
-        let is_sent = saved.allows(&space.name, Channel::Peers, named.as_deref());
-        is_sent && !space.name.is_local() && space.events > 0
+        space.events > 0 && policy.withholds(&space.name, Channel::Peers).is_none()
     });
     if let Some(content) = describe_upload(&spaces, memories, None) {
         tracing::warn!("joining uploads to every node of the cluster: {content}");

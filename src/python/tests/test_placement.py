@@ -89,3 +89,29 @@ def test_placement_is_awaited_and_a_drop_fails_watchers(
                     pass
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_connect_limits_a_store_that_open_has_connected(tmp_path: Path, is_running: bool) -> None:
+    with consilience.open(tmp_path / "a") as a, consilience.open(tmp_path / "b") as b:
+        for name in ["team", "diary"]:
+            a[name].observe("note", text=name)
+        if is_running:
+            a.invite()
+        with pytest.warns(UserWarning, match="may have been sent.*connect=False"):
+            a.connect(spaces=["team"])
+        b.join(a.invite())
+        b.wait_in_sync()
+        assert b.spaces() == ["team"]
+
+
+def test_an_erasure_names_the_remote_that_it_does_not_reach(
+    tmp_path: Path, old: consilience.Store, caplog: pytest.LogCaptureFixture
+) -> None:
+    (tmp_path / "remote").mkdir()
+    old.add_remote(tmp_path / "remote")
+    old.pause_space("red")
+    with pytest.warns(UserWarning, match='stale copy of the space "red"'):
+        old["red"].erase(["tea"])
+    old.sync_remotes()
+    assert "erasure has not been delivered" in caplog.text

@@ -126,6 +126,14 @@ def test_a_fork_leaves_sockets_blocking(tmp_path: Path) -> None:
         with consilience.open(sys.argv[1], connect=False):
             own, other = socket.socketpair()
             socket.setdefaulttimeout(5)
+
+            # gevent replaces the class with one that never blocks.
+            class Cooperative(socket.socket):
+                def __init__(self, *arguments, **options):
+                    super().__init__(*arguments, **options)
+                    self.setblocking(False)
+
+            socket.socket = Cooperative
             if os.fork() == 0:
                 os._exit(0)
             os.wait()

@@ -67,6 +67,11 @@ impl Erasure {
         self.events.is_empty() || self.events.iter().any(|(named, _)| *named == space)
     }
 
+    /// Whether the request may erase anything from `space`.
+    pub fn may_affect(&self, space: &SpaceName) -> bool {
+        self.concerns(Self::space_digest(space)) || self.covers_whole(space)
+    }
+
     /// The keys of a request that erases everything that a space has held. `versions` are those of
     /// the emptied space and of its tombstone space.
     pub fn keys_for_whole<'a>(
@@ -110,10 +115,7 @@ impl Erasure {
 
     /// Returns the keys of those requests that concern a space.
     pub fn keys_in(requests: &[Self], space: &SpaceName) -> BTreeSet<Key> {
-        let name = Self::space_digest(space);
-        let concerned = requests
-            .iter()
-            .filter(|erasure| erasure.concerns(name) || erasure.covers_whole(space));
+        let concerned = requests.iter().filter(|erasure| erasure.may_affect(space));
         concerned
             .flat_map(|erasure| &erasure.keys)
             .copied()

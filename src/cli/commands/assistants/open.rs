@@ -34,7 +34,7 @@ pub struct Open {
     /// Only print the URL. Otherwise the browser in `$BROWSER`, or the default one, is started
     #[arg(long)]
     no_browser: bool,
-    /// After taking over from a node that options have limited to some spaces, drop that limit
+    /// After taking over from a server that was limited to some spaces, drop that limit for good
     #[arg(long)]
     sync: bool,
 }
@@ -65,6 +65,7 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     let server = Server::start(&store, cli.store()?, &host_name(), settings)?;
     let mut services = RunOptions::default();
     services.spaces = spaces_to_sync(&store, options, cli)?;
+    services.lifts_space_limit = options.sync && cli.space.is_none();
     services.prepares_search = true;
     home.run(services)?;
 

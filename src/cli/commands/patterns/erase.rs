@@ -277,7 +277,7 @@ pub fn report_erasure(
     cli.rows("node state", erased.nodes.iter().map(row))?;
     if found == Found::Something {
         say!("backups are not affected and may still contain the data");
-        remotes::explain_erasure(store, cli.store()?, cli);
+        remotes::explain_erasure(space, cli.store()?, cli);
         if space.inspect().is_shared().unwrap_or_default() {
             say!("members who were removed keep what they have received");
         }

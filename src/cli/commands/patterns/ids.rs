@@ -7,8 +7,9 @@ use itertools::Itertools;
 use strsim::levenshtein;
 use unicode_normalization::UnicodeNormalization;
 
+use consilience::Membership;
+
 use crate::failure::{Code, Result, require};
-use crate::stores::source::has_keys;
 use crate::ui::output::printable;
 use crate::ui::terminal::say;
 
@@ -111,7 +112,7 @@ pub fn find_to_erase(space: &Space, id: &str) -> Result<String> {
 
 /// Whether other nodes may have a copy of the space, through the network or a shared folder.
 pub fn may_have_copies(space: &Space) -> bool {
-    has_keys(space.store()) && !space.name().starts_with('.')
+    space.store().cluster().membership() != Membership::Private && !space.name().starts_with('.')
 }
 
 /// Looks up a pattern by id, ignoring differences in Unicode normalization. If there is none, calls

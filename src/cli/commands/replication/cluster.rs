@@ -2,11 +2,11 @@
 
 use std::time::{Duration, SystemTime};
 
-use consilience::{Admission, Decision, ErrorKind, PeerId, PlacementState, Store};
+use consilience::{Admission, Decision, ErrorKind, Membership, PeerId, PlacementState, Store};
 use consilience_memory::home::Home;
 use consilience_memory::remotes::Location;
 use consilience_memory::sharing::describe_spaces;
-use consilience_memory::support::store::{CLUSTER_KEY_FILE, PEERS_FILE};
+use consilience_memory::support::store::has_key_in_use;
 use consilience_memory::support::time;
 use itertools::Itertools;
 use serde_json::json;
@@ -14,12 +14,12 @@ use serde_json::json;
 use crate::commands::team;
 use crate::failure::{Code, Failure, Result, ensure, require};
 use crate::node::scope::{
-    Filter, Scope, Selection, report_inherited_limits, saved_spaces, serve_again,
+    Filter, Scope, Selection, keep_limits, report_inherited_limits, serve_again,
 };
 use crate::node::{home, remotes, ticket};
 use crate::options::{Cli, ClusterKey};
 use crate::stores::shared;
-use crate::stores::source::{OTHER_PROCESS_TIMEOUT, has_keys, open, report_local_spaces, retry};
+use crate::stores::source::{OTHER_PROCESS_TIMEOUT, open, report_local_spaces, retry};
 use crate::ui::terminal::{Streams, confirm_if_interactive, say, warn_about_options};
 
 pub fn invite(
@@ -38,16 +38,16 @@ pub fn invite(
     let store = open(cli)?;
     let running = Filter::of_running_node(&store)?;
     let filter = running.as_ref().unwrap_or(&Filter::All);
-    let scope = Scope::new(&store, filter, &saved_spaces(&store)?)?;
+    let scope = Scope::of_peers(&store)?;
     if running.is_some() {
-        refuse_other_spaces(selection, &requested, filter, &scope, cli)?;
+        refuse_other_spaces(selection, &requested, filter, &scope, &store, cli)?;
     }
 
     let home = home::with_key(&store, key, cli)?;
     let ticket = home.invite(address, rotate)?;
     if store.cluster().has_key_of(&ticket)? {
         remotes::explain_ticket(&ticket, &home.remotes(), None)?;
-    } else if rotate && cli.store()?.join(CLUSTER_KEY_FILE).exists() {
+    } else if rotate && has_key_in_use(cli.store()?) {
         say!(
             "warning: the store's own key, which remotes and `exchange` use, was not replaced. To \
              replace it, rotate again while the node runs without a key file"
@@ -58,7 +58,7 @@ pub fn invite(
     say!("the ticket contains the cluster key: treat it like a password");
     describe_ticket(&store, filter, &scope)?;
     report_inherited_limits(&store, cli);
-    let serve = selection.serve_arguments(cli);
+    let serve = selection.serve_arguments(cli) + keep_limits(&store);
     if !matches!(filter, Filter::Only(_)) {
         let reason =
             format!("a ticket covers the whole store. Only `{serve}` limits what is shared");
@@ -78,11 +78,6 @@ pub fn invite(
         ticket::warn_about_reach(&store, cli.store()?)?;
     }
     if !store.is_attached() && ticket.remote().is_none() {
-        let serve = if matches!(requested, Filter::All) {
-            serve_again(&store)
-        } else {
-            serve
-        };
         say!(
             "run `{}` now, so that other machines can join",
             cli.hint(&serve)
@@ -110,6 +105,7 @@ fn refuse_other_spaces(
     requested: &Filter,
     running: &Filter,
     scope: &Scope,
+    store: &Store,
     cli: &Cli,
 ) -> Result<()> {
     let Filter::Only(spaces) = requested else {
@@ -138,7 +134,7 @@ fn refuse_other_spaces(
          a separate store, run `{}`, or restart the node with `{}`. To share everything, omit --{}",
         others.iter().join(", "),
         cli.hint("placement pause SPACE"),
-        cli.hint(&selection.serve_arguments(cli)),
+        cli.hint(&(selection.serve_arguments(cli) + keep_limits(store))),
         selection
             .option_id(cli)
             .unwrap_or_default()
@@ -200,7 +196,7 @@ pub fn wait(timeout: u64, cli: &Cli) -> Result<()> {
     let served = retry(limit, ErrorKind::NotFound, || {
         Store::options().attached().open(folder)
     });
-    let why = "the store is not being served: run `consilience serve` with its usual options";
+    let why = "the store is not being served: run `consilience serve --keep-limits`";
     let served = served.map_err(|failure| match failure.code {
         Code::Negative => Failure::new(Code::Unreachable, why),
         _ => failure,
@@ -227,17 +223,15 @@ fn warn_about_unreachable_replicas(store: &Store) {
     }
 }
 
-/// Whether the store has keys, or remembers peers from before it lost them.
-///
-/// Connecting any other store creates its keys, after which assistants and hosts open a port. A
-/// command that changes nothing must avoid that.
-pub fn is_in_cluster(store: &Store) -> bool {
-    has_keys(store) || matches!(store.directory(), Some(path) if path.join(PEERS_FILE).exists())
+/// Whether a node of the store may know peers or decisions about them. Starting the node of any
+/// other store creates its keys, which a command that changes nothing must avoid.
+pub fn may_know_peers(store: &Store) -> bool {
+    store.cluster().membership() != Membership::Private || store.cluster().has_run_node()
 }
 
 /// Resolves a name or a partial id. A store that is in a cluster must be connected.
 pub fn find_peer(store: &Store, text: &str) -> Result<PeerId> {
-    if is_in_cluster(store) {
+    if may_know_peers(store) {
         return Ok(store.cluster().find_peer(text)?);
     }
     let why = format!("this store is in no cluster, so it knows no peer \"{text}\"");
@@ -248,7 +242,7 @@ pub fn find_peer(store: &Store, text: &str) -> Result<PeerId> {
 /// command before it changes anything.
 fn connect_and_resolve(home: &Home, peers: Vec<String>) -> Result<Vec<PeerId>> {
     let store = home.store();
-    if !is_in_cluster(store) {
+    if !may_know_peers(store) {
         for peer in &peers {
             find_peer(store, peer)?;
         }
@@ -263,7 +257,7 @@ fn connect_and_resolve(home: &Home, peers: Vec<String>) -> Result<Vec<PeerId>> {
 pub fn admit(peers: Vec<String>, admission: Option<String>, cli: &Cli) -> Result<()> {
     let home = home::open(cli)?;
     let store = home.store();
-    if peers.is_empty() && admission.is_none() && !is_in_cluster(store) {
+    if peers.is_empty() && admission.is_none() && !may_know_peers(store) {
         print_decisions(&[], cli)?;
         say!("this store is in no cluster");
         return Ok(());

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use consilience::exchange::{Exchanged, adopt_key, is_other_key};
 use consilience::platform::with_owner;
-use consilience::{Channel, Store};
+use consilience::{Channel, SpaceName, Store};
 use consilience_memory::remotes::{BackgroundSync, Remotes, UnsavedFolder};
 use consilience_memory::sharing::{PERSONAL, SharedMemories};
 use consilience_memory::support::text::{bytes, quoted};
@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::failure::{Code, Context, Failure, Result, ensure};
 use crate::node::remotes;
-use crate::node::scope::{Filter, Scope};
+use crate::node::scope::Scope;
 use crate::options::Cli;
 use crate::stores::source::open_or_create;
 use crate::ui::output::Stdout;
@@ -43,18 +43,18 @@ pub fn exchange(options: &Exchange, cli: &Cli) -> Result<()> {
     let store = open_or_create(cli)?;
     if let Some(key) = &options.key {
         if is_key_of_other_cluster(key, cli.store()?) {
-            let filter = Filter::from_option(cli.space.as_deref())?;
-            let saved = store.cluster().saved_spaces()?;
-            Scope::of_channel(Channel::Exchange, &store, &filter, &saved)?
-                .confirm_upload(options.yes)?;
+            let space = cli.space.as_deref().map(SpaceName::new).transpose();
+            let policy = store.cluster().space_policy()?;
+            let policy = policy.requesting(space.map_err(consilience::Error::from)?);
+            Scope::new(&store, &policy, Channel::Exchange)?.confirm_upload(options.yes)?;
         }
         adopt_key(cli.store()?, key)?;
         if is_key_of_other_cluster(key, cli.store()?) {
             let file = key.to_string_lossy();
             let join = cli.hint(&format!("join --replace {}", quoted(&file)));
             say!(
-                "warning: the store keeps its own key, because it has used the network before, if \
-                 only in a failed join. Pass --cluster-key each time, or run `{join}`"
+                "warning: the store keeps its own key, because it has used the network before. \
+                 Pass --cluster-key each time, or run `{join}`"
             );
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use consilience::{PeerId, PeerState, PeerStatus, ReplacedPeer, Store};
 use itertools::Itertools;
 
-use super::cluster::{find_peer, is_in_cluster};
+use super::cluster::{find_peer, may_know_peers};
 use crate::failure::{Code, Result, ensure, require};
 use crate::node::home;
 use crate::options::Cli;
@@ -48,7 +48,7 @@ struct Selection {
 pub fn forget(options: &Forget, cli: &Cli) -> Result<()> {
     let home = home::open(cli)?;
     let store = home.store();
-    let may_have_peers = is_in_cluster(store);
+    let may_have_peers = may_know_peers(store);
     let (peers, replaced) = if may_have_peers {
         home.connect_for_membership()?;
         if options.opinions {

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use consilience::{Store, Ticket};
+use consilience::{Channel, Store, Ticket};
 use consilience_memory::home::{JoinOptions, JoinedCluster};
 use consilience_memory::sharing::PERSONAL;
 use consilience_memory::support::text::quoted;
@@ -12,9 +12,7 @@ use serde_json::json;
 use super::cluster::{explain_former_remotes, refuse_for_shared_memory};
 use crate::commands::team;
 use crate::failure::{Code, Failure, Result, require};
-use crate::node::scope::{
-    Filter, Scope, Selection, report_inherited_limits, saved_spaces, serve_again,
-};
+use crate::node::scope::{Filter, Scope, Selection, report_inherited_limits, serve_again};
 use crate::node::{home, remotes};
 use crate::options::{Cli, ClusterKey};
 use crate::stores::source::{open, open_or_create};
@@ -62,11 +60,9 @@ pub fn describe_upload(ticket: &Ticket, cli: &Cli) -> Result<Option<String>> {
             .as_deref()
             .map(team::machines::describe));
     }
-    let store = home.store();
-    let mut saved = saved_spaces(store)?;
-    // The saved limits do not apply to a remote, so name too much rather than too little.
-    saved.limits.spaces = None;
-    Ok(Scope::new(store, &Filter::All, &saved)?.describe_upload())
+    // The caller's assistants go on syncing after the running program has stopped.
+    let policy = home.store().cluster().space_policy()?.ignoring_node();
+    Ok(Scope::new(home.store(), &policy, Channel::Peers)?.describe_upload())
 }
 
 /// Runs `consilience join`: lists what the store will upload, asks for confirmation, and joins.
@@ -98,28 +94,25 @@ pub fn confirm_and_join(options: Join, cli: &Cli) -> Result<()> {
     report_inherited_limits(&store, cli);
 
     let running = Filter::of_running_node(&store)?.unwrap_or(Filter::All);
-    let mut saved = saved_spaces(&store)?;
+    let mut policy = store.cluster().space_policy()?;
     let mut settings = JoinOptions::default();
     settings.replace = options.replace;
     if let Filter::Only(spaces) = &requested {
         let is_saved = store.cluster().can_choose_spaces()?;
         if is_saved {
             settings.spaces = Some(spaces.clone());
-            saved.chosen = Some(spaces.clone());
+            policy = policy.choosing(spaces.clone());
         }
         let follows_choice = is_saved && matches!(running, Filter::All);
-        if !follows_choice && !running.is_within(&requested) {
+        if follows_choice {
+            policy = policy.ignoring_node();
+        } else if !running.is_within(&requested) {
             let reason = "the running node decides which spaces it replicates";
             warn_about_options(options.selection.option_id(cli), reason);
         }
     }
 
-    let has_remote = ticket.remote().is_some() || !remotes::links(&store, cli.store()?).is_empty();
-    if has_remote && matches!(running, Filter::All) {
-        // This command also syncs with the remotes, to which the saved limits do not apply.
-        saved.limits.spaces = None;
-    }
-    let confirm = || Scope::new(&store, &running, &saved)?.confirm_upload(options.yes);
+    let confirm = || Scope::new(&store, &policy, Channel::Peers)?.confirm_upload(options.yes);
     let joined = home::with_key(&store, options.key, cli)?.join(&ticket, &settings, confirm)?;
     print_joined(&store, &ticket, &joined, cli)
 }
@@ -128,8 +121,7 @@ fn accept_key(file: &Path, is_confirmed: bool, cli: &Cli) -> Result<()> {
     let why = "--accept-key cannot be used with a shared memory";
     require(cli.shared_memory().is_none(), Code::Usage, why)?;
     let store = open(cli)?;
-    let running = Filter::of_running_node(&store)?.unwrap_or(Filter::All);
-    Scope::new(&store, &running, &saved_spaces(&store)?)?.confirm_upload(is_confirmed)?;
+    Scope::of_peers(&store)?.confirm_upload(is_confirmed)?;
 
     if store.cluster().accept_key(file)? {
         say!("the running node now uses the key");

@@ -10,9 +10,9 @@ use consilience_memory::support::text::quoted;
 use consilience_memory::support::time;
 use serde_json::{Value, json};
 
-use super::sync::{print_rows, remote_row};
+use super::sync::{print_rows, remote_row, stale_rows};
 use crate::failure::{Code, Result, ensure, require};
-use crate::node::scope::{Filter, Scope, saved_spaces};
+use crate::node::scope::Scope;
 use crate::node::{home, remotes};
 use crate::options::Cli;
 use crate::stores::source::{open, open_or_create};
@@ -100,7 +100,13 @@ pub fn print_links(links: &[LinkStatus], cli: &Cli) -> Result<()> {
         return Ok(());
     }
 
-    for LinkStatus { link, state, .. } in links {
+    for LinkStatus {
+        link, state, stale, ..
+    } in links
+    {
+        for copy in stale {
+            say!("warning: {}", link.describe(copy));
+        }
         if let Some(error) = &state.last_error {
             say!(
                 "the last sync of \"{}\" with {} failed: {error}",
@@ -128,6 +134,8 @@ pub fn link_row(status: &LinkStatus) -> Value {
         "reaches": if remote.memory == PERSONAL { "your machines" } else { "members" },
         "state": status.last_attempt(),
         "unsent_changes": status.unsent,
+        "left_out": status.left_out,
+        "stale_copies": stale_rows(&status.stale),
         "summary": status.to_string(),
         "last_success": state.last_success.and_then(in_seconds),
         "last_error": state.last_error,
@@ -182,7 +190,9 @@ fn add(options: &Add, cli: &Cli) -> Result<()> {
 
 /// Lists what a remote of the personal memory receives.
 fn describe_upload(store: &Store, remote: &Remote) -> Result<()> {
-    let scope = Scope::of_channel(Channel::Remote, store, &Filter::All, &saved_spaces(store)?)?;
+    // The remote outlasts the running program, and its limits.
+    let policy = store.cluster().space_policy()?.ignoring_node();
+    let scope = Scope::new(store, &policy, Channel::Remote)?;
     scope.warn_about_withheld();
     let content = scope
         .describe_content()

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use consilience::{
     Channel, Config, ErrorKind, ErrorReason, PeerState, PeerStatus, PlacementState, SpaceName,
-    Store,
+    Store, Withheld,
 };
 use consilience_memory::home::{RunOptions, ServerOptions};
 use consilience_memory::router::open_port;
@@ -24,7 +24,7 @@ use serde_json::json;
 
 use super::exchange;
 use crate::failure::{Code, Failure, Result};
-use crate::node::scope::{Filter, Selection, saved_spaces};
+use crate::node::scope::{Filter, Selection};
 use crate::node::{home, mcp_http};
 use crate::options::{Cli, ClusterKey, Monitoring};
 use crate::ui::output::Stdout;
@@ -44,6 +44,10 @@ pub struct Serve {
     key: ClusterKey,
     #[command(flatten)]
     selection: Selection,
+    /// Keep each limit of the last server that these options do not set: its spaces, its addresses
+    /// and --no-mdns. Otherwise they are lifted
+    #[arg(long)]
+    keep_limits: bool,
     /// The display name of this node [default: the replica name, or else the host name]
     #[arg(long)]
     name: Option<String>,
@@ -77,6 +81,10 @@ impl Serve {
     /// space.
     pub fn filter(&self, cli: &Cli) -> Result<Filter> {
         self.selection.filter(cli)
+    }
+
+    pub fn keeps_limits(&self) -> bool {
+        self.keep_limits
     }
 
     /// Warns about the network options, which only the process that has the store open can apply.
@@ -114,6 +122,7 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     let mut server = ServerOptions::default();
     server.zone = options.zone;
     server.router = options.router;
+    server.keeps_limits = options.keep_limits;
     server.config = Config {
         name: name.clone(),
         listen: options.listen,
@@ -129,6 +138,12 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
 
     // Declared after the store, so these services stop before it is closed.
     let home = home::of(&store, cli)?;
+    let memories = home.served_memories();
+    let mcp = mcp_http::opener(&store, memories.clone(), cli);
+    // Starting the node replaces the saved limits, so whatever an option can make fail goes first.
+    let http = options
+        .monitoring
+        .start(&store, folder, &name, memories.clone(), mcp)?;
     home.run(services)?;
     if !store.is_attached() {
         report_overrides(&store, &filter, cli)?;
@@ -146,11 +161,6 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
             key.display()
         );
     }
-    let memories = home.served_memories();
-    let mcp = mcp_http::opener(&store, memories.clone(), cli);
-    let http = options
-        .monitoring
-        .start(&store, folder, &name, memories.clone(), mcp)?;
     let _port = options
         .router
         .then(|| open_port(&store, folder, |message| say!("{message}")))
@@ -321,18 +331,14 @@ impl UnsyncedSpaces {
 
         for space in unsynced.intersection(&self.previous) {
             self.reported.insert(space.clone());
-            let saved = saved_spaces(store)?;
-            if !saved.paused.contains(space) {
+            let reason = store
+                .cluster()
+                .space_policy()?
+                .withholds(space, Channel::Peers);
+            if reason != Some(Withheld::Paused) {
                 let why = format!("`{}` does not include it", self.arguments);
                 let add = cli.hint("placement add SPACE");
                 say!("the space \"{space}\" is not replicated: {why}. To share it, run `{add}`");
-            }
-            if saved.allows(space, Channel::Remote, None) {
-                let pause = cli.hint("placement pause SPACE");
-                say!(
-                    "warning: once this node stops, `sync` sends that space to any remote, and \
-                     earlier versions share it. To prevent that, run `{pause}`"
-                );
             }
         }
         self.previous = unsynced;

@@ -68,6 +68,8 @@ pub fn service(
     let mut command = serve_cli.command(program)?;
     command.push("serve".into());
     command.extend(options_in_force(definition, arguments)?);
+    // The limits are read at each start, because a copy would overwrite later, narrower ones.
+    command.extend((!serve.keeps_limits()).then(|| "--keep-limits".into()));
     command.extend(serve_cli.json.then(|| "--json".into()));
     let needs_token = match serve.monitoring.http {
         Some(address) => arguments.contains_id(TOKEN_OPTION) || !address.ip().is_loopback(),

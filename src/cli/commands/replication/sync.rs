@@ -1,17 +1,22 @@
 //! `consilience sync`: syncs once, with one peer or with everything that the store knows.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::node::scope::report_inherited_limits;
-use consilience::PeerStatus;
-use consilience_memory::remotes::Report;
+use consilience::{PeerStatus, SpaceName};
+use consilience_memory::remotes::{Report, StaleCopy};
+use itertools::Itertools;
 use serde_json::{Value, json};
 
 use crate::failure::{Code, Failure, Result, ensure, require};
 use crate::node::{home, remotes};
 use crate::options::{Cli, ClusterKey};
 use crate::stores::source::{open, open_or_create, report_local_spaces};
-use crate::ui::terminal::say;
+use crate::ui::terminal::{say, warn_about_options};
+
+/// The most spaces that a message names.
+const NAMES_MAX: usize = 10;
 
 pub fn sync(address: Option<String>, timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
     match address {
@@ -44,7 +49,12 @@ fn with_all(timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
     let home = home::with_key(&open(cli)?, key, cli)?;
     report_inherited_limits(home.store(), cli);
     let selected = remotes::selected_id(home.memories(), cli)?;
-    let synced = home.sync(selected.as_deref(), Duration::from_secs(timeout))?;
+    let space = cli
+        .space
+        .as_deref()
+        .and_then(|name| SpaceName::new(name).ok());
+    let timeout = Duration::from_secs(timeout);
+    let synced = home.sync_sending(selected.as_deref(), space.as_ref(), timeout)?;
     home.close();
 
     let reports = synced.remotes;
@@ -74,7 +84,43 @@ fn with_all(timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
     rows.extend(reports.iter().map(remote_row));
     is_complete &= !rows.is_empty() && reports.iter().all(|report| report.result.is_ok());
     print_rows(rows, cli)?;
+    report_left_out(&reports);
+    let is_sent = |space| {
+        let mut outcomes = reports.iter().flat_map(|report| &report.result);
+        outcomes.any(|outcome| outcome.versions.contains_key(space))
+    };
+    if is_complete && !space.as_ref().is_some_and(is_sent) {
+        let reason = "it sends one more space to the remotes, and none has received that space";
+        warn_about_options(cli.space.as_ref().map(|_| "space"), reason);
+    }
     require(is_complete, Code::Unreachable, "")
+}
+
+/// Names the spaces that the remotes of each memory have not been sent.
+fn report_left_out(reports: &[Report]) {
+    let mut memories = BTreeSet::new();
+    for report in reports {
+        if !memories.insert(report.link.memory_id()) {
+            continue;
+        }
+        let mut spaces = report.left_out.iter();
+        let named = spaces.by_ref().take(NAMES_MAX);
+        let mut names = named
+            .map(|(space, why)| format!("{space} ({why})"))
+            .join(", ");
+        if spaces.len() > 0 {
+            names = format!("{names} and {} more", spaces.len());
+        }
+        if !names.is_empty() {
+            let memory = report.link.memory();
+            say!("left out of the sync of \"{memory}\" with remotes: {names}");
+        }
+    }
+}
+
+pub fn stale_rows(copies: &[StaleCopy]) -> Value {
+    let row = |copy: &StaleCopy| json!({ "space": copy.space, "undelivered_erasure": copy.has_undelivered_erasure });
+    copies.iter().map(row).collect()
 }
 
 pub fn print_rows(rows: impl IntoIterator<Item = Value>, cli: &Cli) -> Result<()> {
@@ -92,6 +138,8 @@ pub fn remote_row(report: &Report) -> Value {
         "state": outcome.map_or("failed", |_| "in sync"),
         "received_changes": outcome.map(|outcome| outcome.received),
         "written_changes": outcome.map(|outcome| outcome.written),
+        "left_out": report.left_out.keys().collect_vec(),
+        "stale_copies": stale_rows(&report.stale),
         "error": report.result.as_ref().err().map(ToString::to_string),
     })
 }

@@ -67,7 +67,7 @@ fn a_damaged_model_is_reported_where_setup_has_recorded_it() {
         output.contains("model install") && output.contains("Helm"),
         "{output}"
     );
-    assert_eq!(memories.recall(&[], &input), "");
+    assert!(!memories.recall(&[], &input).contains("model install"));
 
     consilience_memory::semantic::ModelDirectory::new(models)
         .record_in(&memories.store)

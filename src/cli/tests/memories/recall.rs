@@ -165,14 +165,14 @@ fn input_without_a_directory_or_session_gets_the_newest_memories_every_time() {
 }
 
 #[test]
-fn a_session_sees_a_memory_once_unless_it_changes_or_the_context_is_compacted() {
+fn a_session_sees_a_memory_three_times_unless_it_changes_or_the_context_is_compacted() {
     let memories = Memories::new();
     memories.add("Ferry", "thing", &["Leaves at nine"]);
     let ask = |session: &str| {
         let input = json!({ "session_id": session, "prompt": "When does the ferry leave?" });
         memories.recall(&[], &input)
     };
-    assert!(ask("one").contains("nine"));
+    assert!((0..3).all(|_| ask("one").contains("nine")));
     assert_eq!(ask("one"), "");
     assert!(ask("../two").contains("nine"));
 

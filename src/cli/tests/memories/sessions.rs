@@ -290,3 +290,19 @@ fn search_words_choose_no_project() {
         [true, false, false]
     );
 }
+
+#[test]
+fn a_fact_that_matches_the_prompt_is_sent_up_to_three_times() {
+    let memories = Memories::new();
+    let fact = "The staging database listens on port 6543";
+    ok(&memories.store, &["remember", fact, "--about", "Billing"]);
+    let times_sent = |prompt: &str| {
+        let input =
+            json!({ "session_id": "one", "cwd": memories.project("shop"), "prompt": prompt });
+        memories.recall(&[], &input).matches("6543").count()
+    };
+
+    let question = "Which port does the staging database use?";
+    let prompts = [question, "Write a poem", question, question, question];
+    assert_eq!(prompts.map(times_sent), [1, 0, 1, 1, 0]);
+}

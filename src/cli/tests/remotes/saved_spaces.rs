@@ -105,6 +105,9 @@ fn remotes_leave_out_paused_spaces_and_follow_the_options_of_a_running_node() {
     laptop.ok("mcp --last-sync");
     assert_eq!(pushed(), [true, false, false]);
     laptop.ok("sync");
+    assert_eq!(pushed(), [true, false, false]);
+    Served::start(&laptop.store, &[]).kill();
+    laptop.ok("sync");
     assert_eq!(pushed(), [true, false, true]);
     assert_eq!(laptop.remotes()[0]["unsent_changes"], 0);
 
@@ -130,6 +133,9 @@ fn remotes_leave_out_paused_spaces_and_follow_the_options_of_a_running_node() {
         let served = Served::run(serve.args(crate::SERVE), std::process::Stdio::null());
         laptop.ok("sync");
         served.kill();
+        // Unlike a server, this lifts the limit without syncing.
+        let store = consilience::Store::open(&laptop.store).unwrap();
+        store.cluster().lift_space_limit().unwrap();
         laptop.remotes()[1]["unsent_changes"].take()
     };
     let folder = tempfile::tempdir().unwrap();

@@ -216,7 +216,9 @@ fn a_session_tells_equal_patterns_in_two_memories_apart() {
     let team = Team::new();
     let input = json!({ "session_id": "one", "prompt": "When does the ferry leave?" });
     let id = remember(&team.anna, "team", "Ferry", "Leaves at nine");
-    assert!(recall(&team.anna, &[], &input).contains("[team, by anna]"));
+    for _ in 0..3 {
+        assert!(recall(&team.anna, &[], &input).contains("[team, by anna]"));
+    }
     assert_eq!(recall(&team.anna, &[], &input), "");
     assert_eq!(recall(&team.anna, &["--memory", "team"], &input), "");
 

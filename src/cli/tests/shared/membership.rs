@@ -796,7 +796,7 @@ fn a_running_exchange_stops_using_a_rotated_personal_key() {
 }
 
 #[test]
-fn a_limited_node_warns_of_missed_keys_and_of_what_other_commands_share() {
+fn a_limited_node_warns_of_missed_keys_and_of_the_spaces_that_it_leaves_out() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("a");
     crate::ok(&store, &["share", "team", "--as", "anna"]);
@@ -804,7 +804,7 @@ fn a_limited_node_warns_of_missed_keys_and_of_what_other_commands_share() {
 
     let has_both_warnings = || {
         let log = fs::read_to_string(store.with_extension("log")).unwrap();
-        log.contains("each new ticket") && log.contains("placement pause")
+        log.contains("each new ticket") && log.contains("\"diary\" is not replicated")
     };
 
     let served = Served::start(&store, &["--replicate", "default"]);

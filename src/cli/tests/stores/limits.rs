@@ -125,7 +125,7 @@ fn more_watchers_than_connections_all_see_their_write() {
 }
 
 #[test]
-fn a_join_through_a_remote_lists_the_spaces_that_peers_do_not_get() {
+fn a_join_with_a_remote_lists_an_excluded_space_as_not_shared() {
     let folder = tempfile::tempdir().unwrap();
     let [store, peer, remote] = &["store", "peer", "remote"].map(|name| folder.path().join(name));
     fs::create_dir(remote).unwrap();
@@ -138,7 +138,7 @@ fn a_join_through_a_remote_lists_the_spaces_that_peers_do_not_get() {
         .output()
         .unwrap();
     assert!(
-        String::from_utf8_lossy(&join.stderr).contains("cluster: default"),
+        String::from_utf8_lossy(&join.stderr).contains("`placement add`: default"),
         "{join:?}"
     );
 }

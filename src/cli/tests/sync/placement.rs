@@ -373,7 +373,7 @@ fn invite_and_join_respect_paused_and_added_spaces() {
         message.contains("cluster: green (1 pattern)\n"),
         "{message}"
     );
-    assert!(message.contains(" serve`"), "{message}");
+    assert!(message.contains(" serve --keep-limits`"), "{message}");
     let uploaded = ["red", "blue", "green"].map(|space| has_pattern(&host.store, space, "tea"));
     assert_eq!(uploaded, [false, false, true]);
 }

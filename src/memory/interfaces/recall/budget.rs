@@ -4,18 +4,19 @@
 //! facts and shared facts then take turns, and whichever has used the fewest characters goes next.
 //! So each gets about a third of the output, and what one does not need goes to the others.
 //! Changes, pins and instructions that do not fit follow with the next prompt. So do the facts that
-//! a new session would get.
+//! a new session would get. A fact that matches the prompt is sent even if the session has seen it,
+//! up to a limit.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::outdated::Change;
 use super::render::{Label, Output, Reader, Section};
 use super::selection::{Selection, SharedSelection};
-use super::session::{Session, Source};
+use super::session::Session;
 use crate::search::searcher::SearchResult;
 
-/// A fact, its source, and its memory if that is a shared one.
-type Item<'a> = (&'a SearchResult, &'a Source, Option<&'a SharedSelection>);
+/// A fact, its selection, and its memory if that is a shared one.
+type Item<'a> = (&'a SearchResult, &'a Selection, Option<&'a SharedSelection>);
 
 /// Leaves in each selection the facts that match the prompt, followed by those that would fit into
 /// the start of a new session. Without that bound, each change would send ever older facts.
@@ -33,10 +34,12 @@ pub fn choose_for_prompt(personal: &mut [Selection], shared: &mut [SharedSelecti
         source,
         facts,
         relevant,
+        matching,
         ..
     } in personal.iter_mut().chain(shared)
     {
         facts.retain(|fact| new.has_seen(&new.describe(source, &fact.pattern, false)));
+        *matching = relevant.len();
         facts.splice(..0, relevant.drain(..));
     }
 }
@@ -63,20 +66,33 @@ pub fn fill(
             .all(|selection| show_changes(output, selection, session));
     }
 
-    let mut show = |output: &mut Output, section, (fact, source, memory): Item| {
+    let mut shown = BTreeSet::new();
+    let mut show = |output: &mut Output, section, (fact, selection, memory): Item| {
         let mut given = None;
+        let mut is_repeated = false;
         if let Some(session) = &session {
-            let record = session.describe(source, &fact.pattern, section == Section::Pinned);
-            if session.has_seen(&record) {
+            let is_pinned = section == Section::Pinned;
+            let record = session.describe(&selection.source, &fact.pattern, is_pinned);
+            is_repeated = session.has_seen(&record);
+            given = if !is_repeated {
+                Some(record)
+            } else if selection.matches_prompt(fact) && !shown.contains(&record.version) {
+                session.repetition(&record)
+            } else {
+                None
+            };
+            if given.is_none() {
                 return;
             }
-            given = Some(record);
         }
         let label = memory.map(|memory| Label {
             memory: &memory.name,
             author: memory.membership.author(&fact.pattern),
         });
         if !output.push(section, fact, label, given.map(|given| given.tag())) {
+            if is_repeated {
+                return;
+            }
             left_out += 1;
             is_complete &=
                 !output.has_prompt() && matches!(section, Section::Facts | Section::Shared);
@@ -87,13 +103,14 @@ pub fn fill(
             output.mark_corrected_copy(section);
         }
         if let (Some(session), Some(given)) = (&mut session, given) {
+            shown.insert(given.version);
             session.insert(given);
         }
     };
 
     for (selection, memory) in all {
         for fact in &selection.pinned {
-            show(output, Section::Pinned, (fact, &selection.source, memory));
+            show(output, Section::Pinned, (fact, selection, memory));
         }
     }
     take_turns(output, personal, shared, show);
@@ -128,7 +145,7 @@ fn take_turns<'a>(
     mut show: impl FnMut(&mut Output, Section, Item<'a>),
 ) {
     let own = |list: fn(&Selection) -> &Vec<SearchResult>| {
-        let items = |of: &'a Selection| list(of).iter().map(|fact| (fact, &of.source, None));
+        let items = |of: &'a Selection| list(of).iter().map(move |fact| (fact, of, None));
         personal.iter().flat_map(items).collect()
     };
     // The shared memories take turns too, so that none of them can displace the others.
@@ -139,8 +156,8 @@ fn take_turns<'a>(
         .unwrap_or(0);
     let at_rank = |rank| {
         shared.iter().filter_map(move |memory| {
-            let Selection { facts, source, .. } = &memory.selection;
-            Some((facts.get(rank)?, source, Some(memory)))
+            let selection = &memory.selection;
+            Some((selection.facts.get(rank)?, selection, Some(memory)))
         })
     };
     let mut queues: [(Section, VecDeque<Item>); 3] = [

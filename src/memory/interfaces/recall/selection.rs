@@ -32,6 +32,8 @@ pub struct Selection {
     pub facts: Vec<SearchResult>,
     /// The facts that match the prompt, until they are put before the other `facts`.
     pub relevant: Vec<SearchResult>,
+    /// How many of `facts`, from the start, were `relevant`.
+    pub matching: usize,
     /// The number of further facts that apply, but were not read.
     pub unread: usize,
     /// The commands that move the facts of the workspace's former remotes.
@@ -48,6 +50,12 @@ pub struct SharedSelection {
 }
 
 impl Selection {
+    /// Whether `fact` is one of the entries of `facts` that match the prompt.
+    pub fn matches_prompt(&self, fact: &SearchResult) -> bool {
+        let mut matching = self.facts.iter().take(self.matching);
+        matching.any(|entry| std::ptr::eq(entry, fact))
+    }
+
     /// Adds the pinned facts that are not about another project. Call this first.
     pub fn add_pinned(&mut self, pins: &Pins, table: &Table, projects: &Projects) -> Result<()> {
         if pins.is_empty() {

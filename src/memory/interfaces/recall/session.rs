@@ -26,6 +26,10 @@ const RETENTION: Duration = Duration::from_hours(720);
 /// Only this many bytes of a file are read, which is enough for 80,000 facts.
 const MAX_FILE_BYTES: u64 = 16 * 1024 * 1024;
 
+/// How often a session gets a fact that matches its prompts. Clients silently drop the text of a
+/// hook, for example when the user edits a prompt.
+const MAX_SENDS: usize = 3;
+
 pub type Hash = u64;
 
 /// The space that a fact is from.
@@ -86,6 +90,8 @@ pub struct Session {
     key: [u8; 32],
     /// By version.
     given: BTreeMap<Hash, Given>,
+    /// How often each version has been sent.
+    times_sent: BTreeMap<Hash, usize>,
     withdrawn: Vec<Given>,
     /// By source.
     states: BTreeMap<Hash, Option<Hash>>,
@@ -138,6 +144,13 @@ impl Session {
             Some(seen) => seen.is_pinned || !fact.is_pinned,
             None => false,
         }
+    }
+
+    /// Returns the record for sending a fact that the session has seen once more, because it
+    /// matches the prompt. Returns `None` if it has been sent [`MAX_SENDS`] times.
+    pub fn repetition(&self, fact: &Given) -> Option<Given> {
+        let seen = self.given.get(&fact.version)?;
+        (self.times_sent.get(&fact.version) < Some(&MAX_SENDS)).then_some(*seen)
     }
 
     /// Returns the facts from `source` that the session still takes for current.
@@ -215,7 +228,13 @@ impl Session {
 
     fn apply(&mut self, record: Record) {
         match record {
-            Record::Given(fact) => _ = self.given.insert(fact.version, fact),
+            Record::Given(fact) => {
+                let before = self.given.insert(fact.version, fact);
+                // A notice that a fact is no longer pinned does not repeat its text.
+                if !matches!(before, Some(before) if before.is_pinned && !fact.is_pinned) {
+                    *self.times_sent.entry(fact.version).or_default() += 1;
+                }
+            }
             Record::Withdrawn(version) => self.withdrawn.extend(self.given.remove(&version)),
             Record::State { source, state } => _ = self.states.insert(source, state),
             Record::Marker(marker) => _ = self.markers.insert(marker),

@@ -7,12 +7,11 @@ use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use consilience::{Config, Store};
+use consilience::{Config, Membership, Store};
 
 use crate::error::{ErrorKind, Result, require};
 use crate::facts::import::follow::{Follower, Following};
 use crate::search::semantic::BackgroundEmbedder;
-use crate::support::store::CLUSTER_KEY_FILE;
 use crate::support::sync::lock;
 use crate::support::system::host_name;
 use crate::sync::remotes::{BackgroundSync, Remotes, Report};
@@ -127,7 +126,7 @@ impl Home {
 
     /// Records the host name as the name of this machine, unless it has one or is in no cluster.
     pub fn record_name(&self) {
-        if self.directory().join(CLUSTER_KEY_FILE).exists() {
+        if self.store().cluster().membership() != Membership::Private {
             self.store().cluster().record_name(&host_name());
         }
     }
@@ -178,11 +177,21 @@ impl Home {
     /// Connects the personal store to its cluster, if it has one, once this process has it open.
     /// `spaces` is [`Config::spaces`].
     pub fn connect_when_opened(&self, spaces: Option<Vec<String>>) {
+        self.connect_as_guest(spaces, false);
+    }
+
+    pub(super) fn connect_as_guest(&self, spaces: Option<Vec<String>>, lifts_space_limit: bool) {
         let mut config = config(self.options.cluster_key.clone(), spaces);
         config.mdns = true;
         let directory = self.directory().to_owned();
         let report = self.reporter();
         self.store().when_opened(move |store| {
+            if lifts_space_limit
+                && let Err(error) =
+                    reporting_limits(store, report, || store.cluster().lift_space_limit())
+            {
+                report(&format!("cannot lift the limit on spaces: {error}"));
+            }
             if let Some(warning) = missed_keys_warning(store, &directory, &config) {
                 report(&format!("warning: {warning}"));
             }
@@ -251,6 +260,25 @@ impl Home {
         connect_unless_attached(self.memories.open(memory.id())?.store(), self.store())?;
         self.open_shared(memory.id())
     }
+}
+
+/// Runs `change`, and reports the saved limits that it has lifted.
+pub(super) fn reporting_limits(
+    store: &Store,
+    report: fn(&str),
+    change: impl FnOnce() -> Result<(), consilience::Error>,
+) -> Result<(), consilience::Error> {
+    // `change` reports limits that cannot be read.
+    let limits = || store.cluster().saved_spaces().unwrap_or_default().limits;
+    let before = limits();
+    change()?;
+    let lifted = before.lifted_by(&limits());
+    if !lifted.is_empty() {
+        report(&format!(
+            "these limits of the last server no longer apply: {lifted}"
+        ));
+    }
+    Ok(())
 }
 
 pub(super) fn connect_unless_attached(store: &Store, personal: &Store) -> Result<()> {

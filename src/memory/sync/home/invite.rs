@@ -7,7 +7,7 @@ use consilience::{Store, Ticket};
 
 use super::handle::Home;
 use crate::error::{Error, Result};
-use crate::support::store::{CLUSTER_KEY_FILE, default_if_offline, saved_peers};
+use crate::support::store::{default_if_offline, has_key_in_use, saved_peers};
 use crate::sync::router::create_ticket;
 use crate::sync::sharing::{Member, PERSONAL, SharedMemory, check_name};
 
@@ -36,7 +36,7 @@ impl Home {
                 .collect(),
         };
         names.sort();
-        let has_cluster = !names.is_empty() || self.directory().join(CLUSTER_KEY_FILE).exists();
+        let has_cluster = !names.is_empty() || has_key_in_use(self.directory());
         Ok(has_cluster.then_some(names))
     }
 

@@ -5,7 +5,7 @@
 
 use consilience::{Config, Store};
 
-use super::handle::Home;
+use super::handle::{Home, reporting_limits};
 use crate::error::Result;
 use crate::search::semantic::embed_in_background;
 use crate::support::sync::lock;
@@ -21,6 +21,8 @@ pub struct RunOptions {
     pub server: Option<ServerOptions>,
     /// [`Config::spaces`] for a personal node with the default settings.
     pub spaces: Option<Vec<String>>,
+    /// Whether such a node removes the last server's limit on spaces, once it has the store open.
+    pub lifts_space_limit: bool,
     /// Whether to embed and index the personal memory ahead of a search.
     pub prepares_search: bool,
 }
@@ -35,6 +37,8 @@ pub struct ServerOptions {
     pub zone: Option<String>,
     /// See [`SupervisorOptions::router`].
     pub router: bool,
+    /// Whether the nodes keep each saved limit that `config` leaves open.
+    pub keeps_limits: bool,
 }
 
 impl Home {
@@ -48,11 +52,12 @@ impl Home {
             shared.listen.clone_from(&server.config.listen);
             shared.mdns = server.config.mdns;
             shared.router = server.router;
+            shared.keeps_limits = server.keeps_limits;
             self.connect_server(server)?;
             Role::Server
         } else {
             yield_to_server(store, self.directory())?;
-            self.connect_when_opened(options.spaces);
+            self.connect_as_guest(options.spaces, options.lifts_space_limit);
             Role::Guest
         };
         self.start_sync_as(Some(role), shared)?;
@@ -66,11 +71,21 @@ impl Home {
         Ok(())
     }
 
-    fn connect_server(&self, ServerOptions { config, zone, .. }: ServerOptions) -> Result<()> {
+    fn connect_server(&self, server: ServerOptions) -> Result<()> {
+        let ServerOptions {
+            config,
+            zone,
+            keeps_limits,
+            ..
+        } = server;
         let directory = self.directory().to_owned();
         let report = self.reporter();
         let connect = move |store: &Store| {
-            store.cluster().connect_as_server(config.clone())?;
+            reporting_limits(store, report, || {
+                store
+                    .cluster()
+                    .connect_server(config.clone(), zone.clone(), keeps_limits)
+            })?;
             if let Some(warning) = missed_keys_warning(store, &directory, &config) {
                 report(&format!("warning: {warning}"));
             }

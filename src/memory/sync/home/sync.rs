@@ -4,7 +4,7 @@ use std::path::Path;
 use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-use consilience::{PeerStatus, Store};
+use consilience::{PeerStatus, SpaceName, Store};
 
 use super::handle::{Home, POLL_INTERVAL, connect_unless_attached};
 use crate::error::Result;
@@ -40,6 +40,23 @@ impl Home {
     /// Syncs the memory with this id, or all memories, with their remotes and reachable peers.
     /// `timeout` limits each wait for peers. A failure does not stop the other syncs.
     pub fn sync(&self, memory: Option<&str>, timeout: Duration) -> Result<SyncReport> {
+        self.sync_sending(memory, None, timeout)
+    }
+
+    /// Like [`Home::sync`], but also sends `space` to the remotes, even if it is paused or
+    /// excluded. It belongs to the selected memory, or else to the personal one. Changes no limit.
+    pub fn sync_sending(
+        &self,
+        memory: Option<&str>,
+        space: Option<&SpaceName>,
+        timeout: Duration,
+    ) -> Result<SyncReport> {
+        let sync_remotes = || {
+            self.reporting(|remotes| {
+                let remotes = remotes.sending_once(memory.unwrap_or(PERSONAL), space.cloned());
+                remotes.sync(memory)
+            })
+        };
         let is_selected = |id: &str| memory.is_none_or(|selected| selected == id);
 
         // The personal memory goes first, because it can bring new memories, keys and remotes.
@@ -51,7 +68,7 @@ impl Home {
             let _ = node.sync(timeout);
             nodes.push((PERSONAL.into(), Ok(node)));
         }
-        let mut remotes = self.sync_remotes(memory)?;
+        let mut remotes = sync_remotes()?;
 
         for listed in self.memories().list()? {
             if listed.is_attached && is_selected(&listed.id) {
@@ -65,7 +82,7 @@ impl Home {
         let mut reached = peers.iter().flat_map(|(_, result)| result).flatten();
         if reached.next().is_some() && remotes.iter().all(|report| report.result.is_ok()) {
             // Pass on what the peers have brought.
-            let mut again = self.sync_remotes(memory)?;
+            let mut again = sync_remotes()?;
             again.retain(|report| !matches!(&report.result, Ok(outcome) if outcome.written == 0));
             remotes.extend(again);
         }

@@ -1,17 +1,19 @@
 //! [`Remotes`]: adds, lists and removes remotes, and syncs with them.
 
+use std::collections::BTreeMap;
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use consilience::exchange::{Exchanged, Exchanger};
-use consilience::{Joined, Store, Ticket};
+use consilience::{Joined, SpaceName, Store, Ticket, Withheld};
 
 use super::folder::{UnsavedFolder, check_permission};
 use super::link::{Link, LinkStatus, MemoryInfo, Session};
 use super::list::{List, Remote};
 use super::location::{Location, Place};
 use super::overdue::Overdue;
+use super::stale::{StaleCopy, withheld_spaces};
 use super::state::Occasion;
 use super::{git, offers};
 use crate::error::{Context, ErrorKind, Result, ensure, require};
@@ -39,6 +41,8 @@ pub struct Remotes {
     /// Takes the place of the list when syncing.
     unsaved: Option<UnsavedFolder>,
     ignores_node: bool,
+    /// The id of a memory, and a space that it sends whatever its limits are.
+    requested: Option<(String, SpaceName)>,
 }
 
 /// The outcome of syncing one memory with one remote.
@@ -48,9 +52,24 @@ pub struct Report {
     pub link: Link,
     /// The counts and warnings of the exchange, or its error.
     pub result: Result<Exchanged>,
+    /// The spaces that were not sent, apart from the local ones.
+    #[doc(hidden)]
+    pub left_out: BTreeMap<SpaceName, Withheld>,
+    /// The remote's copies that the sync has not brought up to date.
+    pub stale: Vec<StaleCopy>,
 }
 
 impl Report {
+    /// Adds what a sync with a saved remote has left out, if that can be read.
+    fn add_omissions(&mut self, store: &Store, session: &Session) {
+        if self.link.unsaved.is_none()
+            && let Ok(policy) = session.policy(store)
+        {
+            self.left_out = withheld_spaces(store, &policy).unwrap_or_default();
+            self.stale = self.link.stale_copies(store, &policy).unwrap_or_default();
+        }
+    }
+
     /// Returns the error or the warnings, as messages that name the memory and the remote.
     pub fn problems(&self) -> Vec<String> {
         let link = format!(
@@ -58,13 +77,16 @@ impl Report {
             self.link.memory(),
             self.link.remote().location
         );
-        match &self.result {
+        let mut problems = match &self.result {
             Err(error) => vec![format!("cannot sync {link}: {error}")],
             Ok(outcome) => {
                 let describe = |problem| format!("warning: syncing {link}: {problem}");
                 outcome.problems.iter().map(describe).collect()
             }
-        }
+        };
+        let describe = |copy| format!("warning: {}", self.link.describe(copy));
+        problems.extend(self.stale.iter().map(describe));
+        problems
     }
 }
 
@@ -89,6 +111,7 @@ impl Remotes {
             shared: None,
             unsaved: None,
             ignores_node: false,
+            requested: None,
         }
     }
 
@@ -134,6 +157,13 @@ impl Remotes {
     /// that was started for one command.
     pub(crate) fn ignoring_node(mut self) -> Self {
         self.ignores_node = true;
+        self
+    }
+
+    /// Makes this handle also send `space` of the memory with this id, even if it is paused or
+    /// excluded. Changes no limit. The user must have named the space.
+    pub(crate) fn sending_once(mut self, memory: &str, space: Option<SpaceName>) -> Self {
+        self.requested = space.map(|space| (memory.into(), space));
         self
     }
 
@@ -455,16 +485,31 @@ impl Remotes {
     ) -> Result<()> {
         let mut sync = |memory: &MemoryInfo, list: &List| {
             session.ignores_node = self.ignores_node && memory.id == self.primary.id;
+            let requested = self.requested.clone().filter(|(id, _)| *id == memory.id);
+            session.requested = requested.map(|(_, space)| space);
             for link in self.links_to_sync(memory, list, occasion) {
                 if !is_selected(&link) || session.cancelled.load(Ordering::Relaxed) {
                     continue;
                 }
                 let is_first = !session.exchangers.contains_key(&link.directory());
                 let store = self.open_to_sync(&memory.id, is_first);
-                let result = store.and_then(|store| link.sync(&store, session, occasion));
-                if let Some(result) = result.transpose() {
-                    report(Report { link, result });
+                let (store, result) = match store {
+                    Ok(store) => (Some(store.clone()), link.sync(&store, session, occasion)),
+                    Err(error) => (None, Err(error)),
+                };
+                let Some(result) = result.transpose() else {
+                    continue;
+                };
+                let mut outcome = Report {
+                    link,
+                    result,
+                    left_out: BTreeMap::new(),
+                    stale: Vec::new(),
+                };
+                if let Some(store) = store {
+                    outcome.add_omissions(&store, session);
                 }
+                report(outcome);
             }
         };
         let read_list = || match self.unsaved {

@@ -13,8 +13,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 use std::{fmt, fs};
 
-use consilience::exchange::{Exchanged, Exchanger, SpaceFilter};
-use consilience::{Channel, ErrorReason, SpaceName, Store, Versions, platform};
+use consilience::exchange::{Exchanged, Exchanger};
+use consilience::{ErrorReason, SpaceName, SpacePolicy, Store, platform};
 use itertools::Itertools;
 
 use super::folder::{FolderId, UnsavedFolder};
@@ -23,10 +23,10 @@ use super::git::{
 };
 use super::list::{DIRECTORY, List, Remote};
 use super::location::Place;
+use super::stale::{Requests, StaleCopy, is_ahead, stale_copies, withheld_spaces};
 use super::state::{LinkState, Obstacle, Occasion, Pace};
 use crate::error::{Error, ErrorKind, Result, require};
 use crate::support::state_files::{DirectoryLock, StateFile, ensure_directory};
-use crate::support::store::default_if;
 use crate::support::text::quoted;
 use crate::sync::sharing::names::PERSONAL;
 use crate::sync::sharing::registry::personal_directory_of;
@@ -100,6 +100,8 @@ pub struct Session {
     pub cancelled: Arc<AtomicBool>,
     /// See [`Remotes::ignoring_node`](super::Remotes::ignoring_node).
     pub ignores_node: bool,
+    /// See [`Remotes::sending_once`](super::Remotes::sending_once).
+    pub requested: Option<SpaceName>,
     /// By the directory of the link. An exchanger remembers which files it has authenticated.
     pub exchangers: BTreeMap<PathBuf, Exchanger>,
     /// The states of the links to an unsaved folder, by the id of the memory.
@@ -114,6 +116,15 @@ pub struct Session {
 }
 
 impl Session {
+    /// Returns what decides the spaces that the remotes of `store` get.
+    pub fn policy(&self, store: &Store) -> Result<SpacePolicy> {
+        let mut policy = store.cluster().space_policy()?;
+        if self.ignores_node && !store.is_attached() {
+            policy = policy.ignoring_node();
+        }
+        Ok(policy.requesting(self.requested.clone()))
+    }
+
     /// Returns the error of a server that must not be contacted yet.
     fn outage(&self, location: &str) -> Option<(Error, Option<Obstacle>)> {
         let state = self.inaccessible.get(location)?.state();
@@ -152,6 +163,8 @@ pub struct LinkStatus {
     pub unsent: Option<u64>,
     /// The paused or excluded spaces with changes that the remote lacks. `unsent` omits these.
     pub left_out: Vec<SpaceName>,
+    /// The remote's copies that syncs do not bring up to date.
+    pub stale: Vec<StaleCopy>,
 }
 
 impl LinkStatus {
@@ -246,7 +259,8 @@ impl Link {
         let state = self.state();
         let count = |store| -> Result<_> {
             let mut exchanger = Exchanger::new(store, &self.directory(), None, None)?;
-            exchanger.set_filter(space_filter(store, false, Occasion::Request)?);
+            let policy = Session::default().policy(store)?;
+            exchanger.set_remote_policy(policy.clone())?;
             let sent = match &state.versions {
                 Some(sent) if state.key_id == exchanger.key_id() => sent,
                 _ => &BTreeMap::new(),
@@ -257,9 +271,11 @@ impl Link {
             } else {
                 Some(exchanger.unsent(sent)?)
             };
-            Ok((unsent, left_out(store, sent)?))
+            let mut left_out = Vec::from_iter(withheld_spaces(store, &policy)?.into_keys());
+            left_out.retain(|space| is_ahead(store, space, sent));
+            Ok((unsent, left_out, self.stale_copies(store, &policy)?))
         };
-        let (unsent, left_out) = store
+        let (unsent, left_out, stale) = store
             .and_then(|store| count(store).ok())
             .unwrap_or_default();
         LinkStatus {
@@ -267,6 +283,29 @@ impl Link {
             state,
             unsent,
             left_out,
+            stale,
+        }
+    }
+
+    /// Lists the remote's stale copies, as of the last sync. Contacts no remote.
+    pub(crate) fn stale_copies(
+        &self,
+        store: &Store,
+        policy: &SpacePolicy,
+    ) -> Result<Vec<StaleCopy>> {
+        let state = self.state();
+        if state.last_success.is_none() {
+            return Ok(Vec::new());
+        }
+        stale_copies(store, policy, state.versions.as_ref(), &state.deliveries)
+    }
+
+    /// Returns the warning about one of the remote's copies.
+    pub fn describe(&self, copy: &StaleCopy) -> String {
+        let warning = format!("the remote {} {copy}", self.remote.location);
+        match self.memory_id() {
+            PERSONAL => warning,
+            _ => format!("{warning} with --memory {}", quoted(self.memory())),
         }
     }
 
@@ -357,6 +396,8 @@ impl Link {
 
         let outage = session.outage(&location);
         let may_prompt = session.may_prompt(occasion, state);
+        let policy = self.unsaved.is_none().then(|| session.policy(store));
+        let policy = policy.transpose()?;
         let exchanger = match session.exchangers.entry(directory.clone()) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
@@ -367,16 +408,18 @@ impl Link {
                 entry.insert(Exchanger::new(store, &folder, self.key_file(), space)?)
             }
         };
-        let digest = if self.unsaved.is_some() {
-            exchanger.digest()?.to_string()
-        } else {
-            exchanger.set_filter(space_filter(store, session.ignores_node, occasion)?);
+        let digest = if let Some(policy) = &policy {
+            exchanger.set_remote_policy(policy.clone())?;
             exchanger.store_digest()?.to_string()
+        } else {
+            exchanger.digest()?.to_string()
         };
         if !is_due(digest != state.synced_digest) {
             return Ok(None);
         }
 
+        let requests = policy.map(|policy| Requests::read(store, &policy, &state.deliveries));
+        let requests = requests.transpose()?;
         let key_id = exchanger.key_id();
         state.obstacle = None;
         let outcome = match (git, outage) {
@@ -411,6 +454,10 @@ impl Link {
         };
         state.synced_digest = digest;
         state.key_id = key_id;
+        if let Some(requests) = requests {
+            let deliveries = &mut state.deliveries;
+            deliveries.record(requests, &outcome.versions, &outcome.skipped);
+        }
         Ok(Some(outcome))
     }
 
@@ -480,48 +527,6 @@ impl Link {
             sleep(LOCK_POLL_INTERVAL);
         }
     }
-}
-
-/// Applies [`Channel::Remote`]. Returns `None` if that allows all spaces.
-fn space_filter(
-    store: &Store,
-    ignores_node: bool,
-    occasion: Occasion,
-) -> Result<Option<SpaceFilter>> {
-    let saved = store.cluster().saved_spaces()?;
-    let running = default_if(
-        consilience::ErrorKind::NotConnected,
-        store.cluster().space_filter(),
-    )?;
-    let mut running = running.filter(|_| !ignores_node || store.is_attached());
-    // A sync in the background can run before the node has started, or after it has stopped.
-    if let Some(inherited) = &saved.limits.spaces
-        && occasion != Occasion::Request
-    {
-        running.get_or_insert_with(|| inherited.iter().chain(&saved.added).cloned().collect());
-    }
-    if saved.allows_all(Channel::Remote, running.as_deref()) {
-        return Ok(None);
-    }
-    Ok(Some(Box::new(move |space| {
-        saved.allows(space, Channel::Remote, running.as_deref())
-    })))
-}
-
-/// Returns the spaces that remotes do not get, and that have changes beyond `sent`.
-fn left_out(store: &Store, sent: &BTreeMap<SpaceName, Versions>) -> Result<Vec<SpaceName>> {
-    let Some(is_allowed) = space_filter(store, false, Occasion::Request)? else {
-        return Ok(Vec::new());
-    };
-    let nothing = Versions::default();
-    let has_unsent = |name: &SpaceName| -> Result<bool> {
-        let own = store.existing_space(name)?.replication().versions()?;
-        Ok(own.missing_in(sent.get(name).unwrap_or(&nothing)) > 0)
-    };
-
-    let mut spaces = store.spaces()?;
-    spaces.retain(|name| !name.is_local() && !is_allowed(name) && has_unsent(name).unwrap_or(true));
-    Ok(spaces)
 }
 
 fn warn_about_paused(store: &Store, mut outcome: Exchanged) -> Result<Exchanged> {

@@ -8,6 +8,7 @@ use consilience::{SpaceName, Versions};
 use serde::{Deserialize, Serialize};
 
 use super::folder::FolderId;
+use super::stale::Deliveries;
 
 /// Uploads that are closer together than this count as one run of writes.
 const QUIET: Duration = Duration::from_mins(1);
@@ -76,6 +77,8 @@ pub struct LinkState {
     pub(super) synced_digest: String,
     /// The changes that the remote had after the last success. Earlier versions drop this field.
     pub(super) versions: Option<BTreeMap<SpaceName, Versions>>,
+    /// The erasures that the remote has missed. Earlier versions drop this field.
+    pub(super) deliveries: Deliveries,
     /// The id of the key under which the remote has `versions`.
     pub(super) key_id: [u8; 8],
     /// The folder in which the last successful sync left files.
@@ -147,13 +150,9 @@ impl LinkState {
                 self.last_success = Some(now);
                 self.last_error = None;
                 self.failures = 0;
-                // A space that was left out stays sent, unless the remote has lost its files.
-                let versions = self.versions.get_or_insert_default();
-                versions.retain(|space, sent| {
-                    let held = outcome.skipped.get(space);
-                    held.is_some_and(|held| sent.missing_in(held) == 0)
-                });
-                versions.extend(outcome.versions.clone());
+                let held = outcome.skipped.iter().chain(&outcome.versions);
+                let held = held.map(|(space, versions)| (space.clone(), versions.clone()));
+                self.versions = Some(held.collect());
                 if outcome.written > 0 && occasion != Occasion::Request {
                     self.uploads = self.uploads.saturating_add(1);
                 }

@@ -120,7 +120,7 @@ impl MapError {
     pub fn advice(&self) -> String {
         let remedy = match self {
             Self::NoRouter { proxy: Some(_) } => {
-                "Run `serve` with no_proxy='*' to bypass the proxy"
+                "Set no_proxy='*' for the server to bypass the proxy"
             }
             Self::NoRouter { proxy: None } | Self::Other(_) => {
                 "Enable UPnP on the router, or forward this TCP port to this machine manually"

@@ -7,7 +7,7 @@ use consilience::{Config, SpaceStatus, Store};
 use itertools::Itertools;
 
 use super::memories::SharedMemories;
-use crate::support::store::CLUSTER_KEY_FILE;
+use crate::support::store::has_key_in_use;
 
 /// Describes an upload of `spaces`, and of the keys of the shared `memories`. `rest` describes
 /// anything else. Returns `None` if nothing is uploaded.
@@ -48,7 +48,7 @@ pub fn missed_keys_warning(
     directory: &Path,
     config: &Config,
 ) -> Option<&'static str> {
-    let has_own_key = directory.join(CLUSTER_KEY_FILE).exists();
+    let has_own_key = has_key_in_use(directory);
     let uses_other_key = match &config.cluster_key {
         Some(file) => !has_own_key || is_other_key(directory, file),
         None => false,

@@ -52,6 +52,8 @@ pub struct SupervisorOptions {
     pub router: bool,
     /// A shared folder to also sync through, whatever `is_online` says. Defaults to none.
     pub exchange: Option<PathBuf>,
+    /// See [`ServerOptions::keeps_limits`](crate::home::ServerOptions::keeps_limits).
+    pub(crate) keeps_limits: bool,
 }
 
 impl Default for SupervisorOptions {
@@ -63,6 +65,7 @@ impl Default for SupervisorOptions {
             mdns: true,
             router: false,
             exchange: None,
+            keeps_limits: false,
         }
     }
 }
@@ -280,10 +283,13 @@ impl Node {
             return Ok(());
         }
 
-        if role == Some(Role::Server) {
-            store.cluster().connect_as_server(options.config())?;
-        } else {
+        if role != Some(Role::Server) || options.keeps_limits {
             inherit_limits(store, memories.personal())?;
+        }
+        if role == Some(Role::Server) {
+            let cluster = store.cluster();
+            cluster.connect_server(options.config(), None, options.keeps_limits)?;
+        } else {
             store.cluster().connect(options.config())?;
         }
         let report = report.clone();

@@ -1,0 +1,234 @@
+//! Tests that one rule decides which spaces leave a machine, and that only the user lifts a limit.
+
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+
+use consilience::{Config, Store};
+use serde_json::json;
+
+use super::{Machine, World};
+use crate::{Served, until};
+
+const MANUAL: &str = include_str!("../../../../docs/operations/machines.md");
+/// The spaces for each row of the manual's table.
+const ROWS: [(&str, &[&str]); 6] = [
+    ("not limited", &["free", "added"]),
+    ("outside the limits of the last server", &["limited"]),
+    ("outside the `spaces` of a running program", &["unnamed"]),
+    ("paused", &["paused"]),
+    ("left out by `join", &["unchosen"]),
+    ("dropped", &["dropped", ".local"]),
+];
+
+/// Returns whether peers, remotes and `exchange` get the spaces of a row, according to the manual.
+fn documented(row: &str) -> Vec<bool> {
+    let start = format!("| {row}");
+    let line = MANUAL.lines().find(|line| line.starts_with(&start));
+    let cells = line.unwrap().split('|').map(str::trim).skip(2).take(3);
+    cells.map(|cell| cell == "sent").collect()
+}
+
+fn folder(world: &World, name: &str) -> PathBuf {
+    let path = world.path().join(name);
+    fs::create_dir(&path).unwrap();
+    path
+}
+
+/// Returns the dump of a new machine that has synced with `folder`.
+fn download(owner: &Machine, folder: &Path) -> String {
+    let world = World::new();
+    let reader = world.machine("reader");
+    let key = owner.store.join("cluster.key");
+    reader.ok(&format!(
+        "exchange {} --cluster-key {} --yes",
+        folder.display(),
+        key.display()
+    ));
+    reader.ok("dump --all")
+}
+
+fn serve(machine: &Machine, options: &str) -> Served {
+    let log = File::create(machine.store.with_extension("log")).unwrap();
+    Served::run(
+        &mut machine.command(&format!("serve {options}")),
+        log.into(),
+    )
+}
+
+fn limit(machine: &Machine, spaces: &str) -> Served {
+    let options = spaces.split(' ').flat_map(|space| ["--replicate", space]);
+    Served::start(&machine.store, &Vec::from_iter(options))
+}
+
+fn limits(machine: &Machine) -> serde_json::Value {
+    crate::json(&machine.ok("status --json"))["limits"].take()
+}
+
+#[test]
+#[ignore = "slow, but part of .ci/run"]
+fn every_channel_follows_the_table_in_the_manual() {
+    let world = World::new();
+    let (desktop, laptop) = (world.machine("desktop"), world.machine("laptop"));
+    let peer = Served::start(&desktop.store, &[]);
+    let chosen = ["free", "limited", "unnamed", "paused", "dropped"];
+    let chosen = chosen.map(|space| format!(" --replicate {space}")).concat();
+    laptop.join(&(desktop.ok("invite") + &chosen));
+    let (remote, unsaved) = (folder(&world, "remote"), folder(&world, "unsaved"));
+    laptop.ok(&format!("remote add {} --yes", remote.display()));
+
+    let server = limit(&laptop, "free unnamed paused dropped");
+    laptop.ok("--space paused cite first chat");
+    laptop.ok("placement pause paused");
+    laptop.ok("placement add added");
+    server.kill();
+    laptop.ok("--space dropped cite dropped-with-nothing chat");
+    laptop.ok("placement drop dropped --force --yes");
+
+    for running in ["nothing", "server", "program"] {
+        let _server = (running == "server").then(|| serve(&laptop, "--keep-limits"));
+        let program = (running == "program").then(|| Store::open(&laptop.store).unwrap());
+        if let Some(store) = &program {
+            let config = Config {
+                spaces: Some(["free", "paused", "dropped"].map(Into::into).into()),
+                ..Config::default()
+            };
+            store.cluster().connect(config).unwrap();
+        }
+
+        let marker = |space: &str| format!("{}-with-{running}", space.trim_start_matches('.'));
+        for space in ROWS.iter().flat_map(|(_, spaces)| *spaces) {
+            if *space != "dropped" {
+                laptop.ok(&format!("--space {space} cite {} chat", marker(space)));
+            }
+        }
+        laptop.ok(&format!("sync {}", peer.address()));
+        laptop.ok("sync");
+        laptop.ok(&format!("exchange {}", unsaved.display()));
+
+        let dumps = [
+            desktop.ok("dump --all"),
+            download(&laptop, &remote),
+            download(&laptop, &unsaved),
+        ];
+        for (row, spaces) in ROWS {
+            for space in spaces {
+                let is_free = *space == "unnamed" && program.is_none();
+                let expected = documented(if is_free { ROWS[0].0 } else { row });
+                let sent = dumps.iter().map(|dump| dump.contains(&marker(space)));
+                assert_eq!(
+                    Vec::from_iter(sent),
+                    expected,
+                    "{space} with {running} running"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow, but part of .ci/run"]
+fn an_undelivered_erasure_is_named_until_the_space_is_sent() {
+    let world = World::new();
+    let laptop = world.machine("laptop");
+    let remote = folder(&world, "remote");
+    laptop.ok("--space diary observe health --text Asthma");
+    laptop.ok("--space diary observe mood --text Gloomy");
+    laptop.ok("--space diary remove mood");
+    laptop.ok(&format!("remote add {} --yes", remote.display()));
+    let server = limit(&laptop, "team");
+    let stale = || laptop.remotes()[0]["stale_copies"].take();
+    laptop.says(0, "sync", "diary (excluded by the server's limits)");
+    assert_eq!(stale(), json!([]));
+
+    // The remote has this removal already, so only the erasure makes its copy stale.
+    laptop.says(
+        0,
+        "--space diary erase mood",
+        "erasure has not been delivered",
+    );
+    server.kill();
+    for command in ["sync", "status", "sync", "--space diary erase health"] {
+        laptop.says(0, command, "erasure has not been delivered");
+    }
+    assert_eq!(
+        stale(),
+        json!([{"space": "diary", "undelivered_erasure": true}])
+    );
+    assert!(download(&laptop, &remote).contains("Asthma"));
+
+    let before = limits(&laptop);
+    laptop.ok("sync --space diary");
+    assert_eq!((stale(), limits(&laptop)), (json!([]), before));
+    assert!(!download(&laptop, &remote).contains("Asthma"));
+
+    laptop.ok("--space diary observe later --text Later");
+    laptop.says(0, "sync", "To update it once, run `sync --space diary`");
+    assert_eq!(
+        stale(),
+        json!([{"space": "diary", "undelivered_erasure": false}])
+    );
+    assert!(!download(&laptop, &remote).contains("Later"));
+}
+
+#[test]
+#[ignore = "slow, but part of .ci/run"]
+fn only_a_plain_server_that_has_started_lifts_the_limits() {
+    let world = World::new();
+    let laptop = world.machine("laptop");
+    limit(&laptop, "team wiki").kill();
+    let unit = laptop.ok("service --systemd");
+    assert!(unit.contains(r#""serve" "--keep-limits""#) && !unit.contains("team"));
+    assert!(laptop.ok("status").contains("serve --keep-limits"));
+    laptop.says(
+        0,
+        "invite --replicate team",
+        "serve --replicate team --keep-limits",
+    );
+
+    let mut expected = limits(&laptop);
+    expected["spaces"] = json!(["team"]);
+    serve(&laptop, "--keep-limits --replicate team").kill();
+    serve(&laptop, "--keep-limits").kill();
+    assert_eq!(limits(&laptop), expected);
+
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = taken.local_addr().unwrap().port();
+    for options in [
+        format!("--listen /ip4/127.0.0.1/tcp/{port}"),
+        format!("--http {port}"),
+        format!("--zone {}", "z".repeat(999)),
+        "--peer /nowhere".into(),
+    ] {
+        let output = laptop
+            .command(&format!("serve {options}"))
+            .output()
+            .unwrap();
+        assert!(!output.status.success());
+        assert_eq!(limits(&laptop), expected, "{options}");
+    }
+
+    Served::start(&laptop.store, &[]).kill();
+    assert_eq!(limits(&laptop)["spaces"], json!(null));
+    let log = fs::read_to_string(laptop.store.with_extension("log")).unwrap();
+    assert!(
+        log.contains("no longer apply: only the spaces team\n"),
+        "{log}"
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn open_with_sync_lifts_only_the_limit_on_spaces_when_it_takes_over() {
+    let world = World::new();
+    let laptop = world.machine("laptop");
+    let server = limit(&laptop, "team");
+    let mut expected = limits(&laptop);
+    let mut open = laptop.command("--json open --sync --no-browser");
+    let _page = Served::run(&mut open, std::process::Stdio::null());
+    assert_eq!(limits(&laptop), expected);
+
+    server.kill();
+    expected["spaces"] = json!(null);
+    until("the limit is lifted", || limits(&laptop) == expected);
+}

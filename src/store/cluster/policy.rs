@@ -1,0 +1,107 @@
+//! [`SpacePolicy`]: whether a space leaves this machine, given all that can limit it.
+
+use crate::model::{Channel, SavedSpaces, SpaceName, Withheld};
+use crate::store::Store;
+use crate::writer::{Error, ErrorReason, Result};
+
+/// Combines the saved settings of a store, its running node and its drops. Returned by
+/// [`Cluster::space_policy`](crate::Cluster::space_policy).
+///
+/// Remotes, prompts and warnings all ask [`SpacePolicy::withholds`].
+#[derive(Clone)]
+pub struct SpacePolicy {
+    pub(crate) store: Store,
+    pub(crate) saved: SavedSpaces,
+    pub(crate) node: NodeSpaces,
+    pub(crate) requested: Option<SpaceName>,
+}
+
+/// The spaces that a running node replicates.
+#[derive(Clone)]
+#[cfg_attr(not(feature = "net"), allow(dead_code))]
+pub enum NodeSpaces {
+    /// No node is running, or it follows the saved settings.
+    Saved,
+    Only(Vec<SpaceName>),
+    /// A node of an earlier version, which ignores the saved settings. `None` for all spaces.
+    Older(Option<Vec<SpaceName>>),
+    /// The node is too old to report its spaces, as this error says.
+    Unknown(Error),
+}
+
+impl SpacePolicy {
+    /// Returns why `space` is not sent through `channel`, or `None` if it is.
+    pub fn withholds(&self, space: &SpaceName, channel: Channel) -> Option<Withheld> {
+        match self.store.existing_space(space) {
+            Err(error) if error.reason() == Some(ErrorReason::SpaceDropped) => {
+                Some(Withheld::Dropped)
+            }
+            _ => self.excludes(space, channel),
+        }
+    }
+
+    /// Like [`SpacePolicy::withholds`], for a caller that skips dropped spaces itself.
+    pub(crate) fn excludes(&self, space: &SpaceName, channel: Channel) -> Option<Withheld> {
+        if space.is_local() {
+            return Some(Withheld::Local);
+        }
+        let requested = self.requested.as_ref().map(std::slice::from_ref);
+        match (channel, &self.node) {
+            (Channel::Exchange, _) => self.saved.excludes(space, channel, requested),
+            (Channel::Remote, _) if self.requested.as_ref() == Some(space) => None,
+            (Channel::Peers, NodeSpaces::Older(_) | NodeSpaces::Unknown(_)) => {
+                SavedSpaces::default().excludes(space, channel, self.running())
+            }
+            _ => self.saved.excludes(space, channel, self.running()),
+        }
+    }
+
+    /// Whether no setting keeps any space from a remote, including spaces that this store has not
+    /// seen.
+    pub(crate) fn sends_all_to_remotes(&self) -> bool {
+        self.saved.allows_all(Channel::Remote, self.running())
+    }
+
+    /// Fails if the running node may have limits that this policy does not know. Prompts then name
+    /// too much, and remotes must not be synced.
+    pub(crate) fn check_known(&self) -> Result<()> {
+        match &self.node {
+            NodeSpaces::Unknown(error) => Err(error.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    fn running(&self) -> Option<&[SpaceName]> {
+        match &self.node {
+            NodeSpaces::Saved | NodeSpaces::Unknown(_) => None,
+            NodeSpaces::Only(spaces) => Some(spaces),
+            NodeSpaces::Older(spaces) => spaces.as_deref(),
+        }
+    }
+
+    /// Returns the policy for a command that names `space`. Remotes get that space whatever the
+    /// limits are, and an exchange sends no other.
+    #[must_use]
+    pub fn requesting(self, space: Option<SpaceName>) -> Self {
+        Self {
+            requested: space,
+            ..self
+        }
+    }
+
+    /// Returns the policy that applies once the running node has stopped.
+    #[must_use]
+    pub fn ignoring_node(self) -> Self {
+        Self {
+            node: NodeSpaces::Saved,
+            ..self
+        }
+    }
+
+    /// Returns the policy that applies after [`choose_spaces`](crate::Cluster::choose_spaces).
+    #[must_use]
+    pub fn choosing(mut self, spaces: Vec<SpaceName>) -> Self {
+        self.saved.chosen = Some(spaces);
+        self
+    }
+}

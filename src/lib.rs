@@ -220,6 +220,9 @@ pub use host::{Host, Tenant};
 pub use keys::Membership;
 pub use keys::SharedKey;
 #[cfg(feature = "net")]
+#[doc(hidden)]
+pub use model::Withheld;
+#[cfg(feature = "net")]
 pub use model::{Channel, SavedSpaces, ServerLimits};
 pub use model::{
     Contribution, Digest, EpisodeId, Field, FieldValue, Label, Metadata, Pattern, PatternId,
@@ -240,7 +243,7 @@ pub use process::{
 pub use search::{Filter, Keywords, excerpt};
 #[cfg(feature = "net")]
 #[doc(hidden)]
-pub use {model::Withheld, store::SpacePolicy};
+pub use store::SpacePolicy;
 // Earlier versions exported this name.
 #[doc(hidden)]
 pub use platform::make_durable;

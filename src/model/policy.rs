@@ -120,7 +120,7 @@ impl ServerLimits {
         {
             lifted.spaces = None;
         }
-        if !new.listen.is_empty() {
+        if !new.listen.is_empty() && new.listen.iter().all(|own| self.listen.contains(own)) {
             lifted.listen.clear();
         }
         lifted.no_mdns &= !new.no_mdns;

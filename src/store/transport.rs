@@ -13,8 +13,9 @@ use serde::{Deserialize, Serialize};
 use super::observation::Observation;
 use super::space::Space;
 use crate::model::codec::{Sequence, digest, encode};
-use crate::model::{self, Digest, Event, Key, ReplicaId};
+use crate::model::{self, Digest, Event, Key, ReplicaId, SpaceName};
 use crate::process::Call;
+use crate::replica::erasure::Erasure;
 use crate::replica::{BatchOutcome, Memory, Outcome, Replica, Storage, VersionRow};
 use crate::writer::{Error, ErrorKind, Result};
 
@@ -57,6 +58,12 @@ impl Versions {
             .iter()
             .map(|dot| dot.counter.saturating_sub(other.0.get(dot.actor)))
             .sum()
+    }
+
+    /// Whether a replica of `space` at these versions is missing a removal that `request` erases.
+    #[doc(hidden)]
+    pub fn precedes_erasure(&self, request: &Erasure, space: &SpaceName) -> bool {
+        request.has_events_after(space, &self.0)
     }
 
     /// Adds all changes in `other` (the union of the two vectors).

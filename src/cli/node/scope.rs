@@ -1,9 +1,11 @@
 //! Which spaces other nodes receive from a store, described for the user before they are shared.
 
+use std::path::PathBuf;
+
 use consilience::{
     Channel, Claim, ErrorKind, ErrorReason, SpaceName, SpacePolicy, SpaceStatus, Store, Withheld,
 };
-use consilience_memory::sharing::{describe_spaces, describe_upload};
+use consilience_memory::sharing::{SharedMemories, describe_spaces, describe_upload};
 use consilience_memory::support::store::describe_erasures;
 use consilience_memory::support::text::quoted;
 
@@ -158,8 +160,10 @@ fn is_saved_choice(running: &[SpaceName], store: &Store) -> Result<bool> {
 
 /// Returns what must follow `serve` in our advice, because a plain `serve` lifts the saved limits.
 pub fn keep_limits(store: &Store) -> &'static str {
+    // A server also runs the nodes of the shared memories, which have limits of their own.
+    let has_shared = |directory: PathBuf| !matches!(SharedMemories::new(store, &directory).list(), Ok(list) if list.is_empty());
     match store.cluster().saved_spaces() {
-        Ok(saved) if saved.limits.is_empty() => "",
+        Ok(saved) if saved.limits.is_empty() && !store.directory().is_some_and(has_shared) => "",
         _ => " --keep-limits",
     }
 }

@@ -108,9 +108,14 @@ impl Erasure {
         part: &SpaceName,
         versions: &Versions,
     ) -> bool {
-        let name = Self::space_digest(part);
+        self.covers_whole(space) && self.has_events_after(part, versions)
+    }
+
+    /// Whether this request has events of `space` that are not in `versions`.
+    pub(crate) fn has_events_after(&self, space: &SpaceName, versions: &Versions) -> bool {
+        let name = Self::space_digest(space);
         let mut events = self.events.iter().filter(|(named, _)| *named == name);
-        self.covers_whole(space) && events.any(|(_, dot)| versions.get(&dot.actor) < dot.counter)
+        events.any(|(_, dot)| versions.get(&dot.actor) < dot.counter)
     }
 
     /// Returns the keys of those requests that concern a space.

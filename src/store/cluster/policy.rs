@@ -1,7 +1,7 @@
 //! [`SpacePolicy`]: whether a space leaves this machine, given all that can limit it.
 
 use crate::model::{Channel, SavedSpaces, SpaceName, Withheld};
-use crate::store::Store;
+use crate::store::handle::Store;
 use crate::writer::{Error, ErrorReason, Result};
 
 /// Combines the saved settings of a store, its running node and its drops. Returned by

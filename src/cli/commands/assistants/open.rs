@@ -34,7 +34,8 @@ pub struct Open {
     /// Only print the URL. Otherwise the browser in `$BROWSER`, or the default one, is started
     #[arg(long)]
     no_browser: bool,
-    /// After taking over from a server that was limited to some spaces, drop that limit for good
+    /// After taking over from a server that was limited to some spaces, drop that limit for good,
+    /// unless --space is given
     #[arg(long)]
     sync: bool,
 }

@@ -32,6 +32,7 @@ use crate::ui::signals::on_termination;
 use crate::ui::terminal::{say, warn_about_options};
 
 #[derive(clap::Args)]
+#[allow(clippy::struct_excessive_bools)] // Each is a command-line flag.
 pub struct Serve {
     /// Listen on this address, for example /ip4/0.0.0.0/tcp/4747 [default: all interfaces, on the
     /// port of the previous run, or else 4747 or the next free one]
@@ -45,7 +46,7 @@ pub struct Serve {
     #[command(flatten)]
     selection: Selection,
     /// Keep each limit of the last server that these options do not set: its spaces, its addresses
-    /// and --no-mdns. Otherwise they are lifted
+    /// and --no-mdns. Otherwise they are lifted. They then apply to --exchange too
     #[arg(long)]
     keep_limits: bool,
     /// The display name of this node [default: the replica name, or else the host name]
@@ -146,6 +147,10 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
         .start(&store, folder, &name, memories.clone(), mcp)?;
     home.run(services)?;
     if !store.is_attached() {
+        let limits = store.cluster().saved_spaces()?.limits;
+        if options.keep_limits && !limits.is_empty() {
+            say!("this node's limits are: {limits}");
+        }
         report_overrides(&store, &filter, cli)?;
     }
     if let Some(key) = &key
@@ -165,9 +170,12 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
         .router
         .then(|| open_port(&store, folder, |message| say!("{message}")))
         .transpose()?;
-    let unsaved = options
+    let mut unsaved = options
         .exchange
         .map(|path| exchange::folder(&path, key, cli));
+    if let Some(folder) = &mut unsaved {
+        folder.follows_limits = options.keep_limits;
+    }
     let _exchange = exchange::start(unsaved, &store, memories, cli)?;
 
     print_ready(&store, http.as_ref(), cli)?;

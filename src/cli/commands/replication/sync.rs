@@ -90,7 +90,7 @@ fn with_all(timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
         outcomes.any(|outcome| outcome.versions.contains_key(space))
     };
     if is_complete && !space.as_ref().is_some_and(is_sent) {
-        let reason = "it sends one more space to the remotes, and none has received that space";
+        let reason = "there is no remote, or this store has no such space to send";
         warn_about_options(cli.space.as_ref().map(|_| "space"), reason);
     }
     require(is_complete, Code::Unreachable, "")
@@ -104,8 +104,8 @@ fn report_left_out(reports: &[Report]) {
             continue;
         }
         let mut spaces = report.left_out.iter();
-        let named = spaces.by_ref().take(NAMES_MAX);
-        let mut names = named
+        let listed = spaces.by_ref().take(NAMES_MAX);
+        let mut names = listed
             .map(|(space, why)| format!("{space} ({why})"))
             .join(", ");
         if spaces.len() > 0 {

@@ -58,7 +58,7 @@ fn serve(machine: &Machine, options: &str) -> Served {
 
 fn limit(machine: &Machine, spaces: &str) -> Served {
     let options = spaces.split(' ').flat_map(|space| ["--replicate", space]);
-    Served::start(&machine.store, &Vec::from_iter(options))
+    Served::start(&machine.store, &options.collect::<Vec<_>>())
 }
 
 fn limits(machine: &Machine) -> serde_json::Value {
@@ -117,7 +117,7 @@ fn every_channel_follows_the_table_in_the_manual() {
                 let expected = documented(if is_free { ROWS[0].0 } else { row });
                 let sent = dumps.iter().map(|dump| dump.contains(&marker(space)));
                 assert_eq!(
-                    Vec::from_iter(sent),
+                    sent.collect::<Vec<_>>(),
                     expected,
                     "{space} with {running} running"
                 );
@@ -163,12 +163,52 @@ fn an_undelivered_erasure_is_named_until_the_space_is_sent() {
     assert!(!download(&laptop, &remote).contains("Asthma"));
 
     laptop.ok("--space diary observe later --text Later");
-    laptop.says(0, "sync", "To update it once, run `sync --space diary`");
+    laptop.says(0, "sync", "store sync --space diary`");
     assert_eq!(
         stale(),
         json!([{"space": "diary", "undelivered_erasure": false}])
     );
     assert!(!download(&laptop, &remote).contains("Later"));
+
+    laptop.ok("sync --space diary");
+    laptop.ok("--space diary erase later");
+    laptop.ok("placement drop diary --force --yes");
+    laptop.says(0, "sync", "(dropped). An erasure has not been delivered");
+}
+
+#[test]
+#[ignore = "slow, but part of .ci/run"]
+fn kept_limits_cover_the_folder_and_the_shared_memories_of_a_server() {
+    let world = World::new();
+    let laptop = world.machine("laptop");
+    laptop.ticket("share shop");
+    let mut shop = laptop.command("--memory shop");
+    Served::run(
+        shop.args(crate::SERVE).arg("--no-spaces"),
+        std::process::Stdio::null(),
+    )
+    .kill();
+    assert!(laptop.ok("status").contains("serve --keep-limits"));
+
+    laptop.ok("--space diary cite private-marker chat");
+    laptop.ok("--space team cite public-marker chat");
+    let server = limit(&laptop, "team");
+    until("the lifted limit is named", || {
+        let log = fs::read_to_string(laptop.store.with_extension("log")).unwrap();
+        log.contains("in \"shop\", these limits of the last server no longer apply")
+    });
+    server.kill();
+
+    let unsaved = folder(&world, "unsaved");
+    let _server = serve(
+        &laptop,
+        &format!("--keep-limits --exchange {}", unsaved.display()),
+    );
+    until("the server has synced", || {
+        laptop.store.join("last-exchange").exists()
+    });
+    let dump = download(&laptop, &unsaved);
+    assert!(dump.contains("public-marker") && !dump.contains("private-marker"));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::search::semantic::BackgroundEmbedder;
 use crate::support::sync::lock;
 use crate::support::system::host_name;
 use crate::sync::remotes::{BackgroundSync, Remotes, Report};
-use crate::sync::sharing::claims::{Role, inherit_limits, shared_claim};
+use crate::sync::sharing::claims::{Role, inherit_limits, reporting_limits, shared_claim};
 use crate::sync::sharing::{
     SharedMemories, SharedMemory, Supervisor, SupervisorOptions, missed_keys_warning,
 };
@@ -260,25 +260,6 @@ impl Home {
         connect_unless_attached(self.memories.open(memory.id())?.store(), self.store())?;
         self.open_shared(memory.id())
     }
-}
-
-/// Runs `change`, and reports the saved limits that it has lifted.
-pub(super) fn reporting_limits(
-    store: &Store,
-    report: fn(&str),
-    change: impl FnOnce() -> Result<(), consilience::Error>,
-) -> Result<(), consilience::Error> {
-    // `change` reports limits that cannot be read.
-    let limits = || store.cluster().saved_spaces().unwrap_or_default().limits;
-    let before = limits();
-    change()?;
-    let lifted = before.lifted_by(&limits());
-    if !lifted.is_empty() {
-        report(&format!(
-            "these limits of the last server no longer apply: {lifted}"
-        ));
-    }
-    Ok(())
 }
 
 pub(super) fn connect_unless_attached(store: &Store, personal: &Store) -> Result<()> {

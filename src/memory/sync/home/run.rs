@@ -5,11 +5,11 @@
 
 use consilience::{Config, Store};
 
-use super::handle::{Home, reporting_limits};
+use super::handle::Home;
 use crate::error::Result;
 use crate::search::semantic::embed_in_background;
 use crate::support::sync::lock;
-use crate::sync::sharing::claims::{Role, yield_to_server};
+use crate::sync::sharing::claims::{Role, reporting_limits, yield_to_server};
 use crate::sync::sharing::{SupervisorOptions, missed_keys_warning};
 
 /// The options of [`Home::run`].

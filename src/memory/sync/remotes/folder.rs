@@ -22,6 +22,8 @@ pub struct UnsavedFolder {
     /// Whether to sync nothing while another process has the store open. Its shared memories
     /// always wait for that in the background.
     pub needs_ownership: bool,
+    /// Whether the folder gets only the spaces that a remote would, unless `space` names one.
+    pub follows_limits: bool,
     pub(crate) is_only_for_shared: bool,
 }
 
@@ -32,6 +34,10 @@ impl UnsavedFolder {
             path: path.into(),
             ..Self::default()
         }
+    }
+
+    pub(super) fn is_limited(&self) -> bool {
+        self.follows_limits && self.space.is_none()
     }
 
     pub(super) fn location(&self) -> Location {

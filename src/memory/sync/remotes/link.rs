@@ -271,11 +271,11 @@ impl Link {
             } else {
                 Some(exchanger.unsent(sent)?)
             };
-            let mut left_out = Vec::from_iter(withheld_spaces(store, &policy)?.into_keys());
+            let mut left_out: Vec<_> = withheld_spaces(store, &policy)?.into_keys().collect();
             left_out.retain(|space| is_ahead(store, space, sent));
             Ok((unsent, left_out, self.stale_copies(store, &policy)?))
         };
-        let (unsent, left_out, stale) = store
+        let (unsent, left_out, stale_copies) = store
             .and_then(|store| count(store).ok())
             .unwrap_or_default();
         LinkStatus {
@@ -283,7 +283,7 @@ impl Link {
             state,
             unsent,
             left_out,
-            stale,
+            stale: stale_copies,
         }
     }
 
@@ -302,11 +302,22 @@ impl Link {
 
     /// Returns the warning about one of the remote's copies.
     pub fn describe(&self, copy: &StaleCopy) -> String {
-        let warning = format!("the remote {} {copy}", self.remote.location);
-        match self.memory_id() {
-            PERSONAL => warning,
-            _ => format!("{warning} with --memory {}", quoted(self.memory())),
+        let MemoryInfo {
+            id,
+            name,
+            directory,
+        } = &self.memory;
+        let personal = personal_directory_of(directory, id);
+        let store = personal.unwrap_or(directory).to_string_lossy();
+        let mut program = format!("consilience --store {}", quoted(&store));
+        if personal.is_some() {
+            program = format!("{program} --memory {}", quoted(name));
         }
+        format!(
+            "the remote {} {}",
+            self.remote.location,
+            copy.describe(&program)
+        )
     }
 
     /// Lets the next sync use whichever folder is at the remote's path.
@@ -396,7 +407,8 @@ impl Link {
 
         let outage = session.outage(&location);
         let may_prompt = session.may_prompt(occasion, state);
-        let policy = self.unsaved.is_none().then(|| session.policy(store));
+        let has_policy = self.unsaved.as_ref().is_none_or(UnsavedFolder::is_limited);
+        let policy = has_policy.then(|| session.policy(store));
         let policy = policy.transpose()?;
         let exchanger = match session.exchangers.entry(directory.clone()) {
             Entry::Occupied(entry) => entry.into_mut(),
@@ -408,11 +420,13 @@ impl Link {
                 entry.insert(Exchanger::new(store, &folder, self.key_file(), space)?)
             }
         };
-        let digest = if let Some(policy) = &policy {
+        if let Some(policy) = &policy {
             exchanger.set_remote_policy(policy.clone())?;
-            exchanger.store_digest()?.to_string()
-        } else {
+        }
+        let digest = if self.unsaved.is_some() {
             exchanger.digest()?.to_string()
+        } else {
+            exchanger.store_digest()?.to_string()
         };
         if !is_due(digest != state.synced_digest) {
             return Ok(None);

@@ -4,7 +4,6 @@
 //! copy. An erasure in such a space stays on record until a sync has delivered it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use consilience::{Channel, ErrorKind, SpaceName, SpacePolicy, Store, Versions, Withheld};
 use serde::{Deserialize, Serialize};
@@ -13,8 +12,8 @@ use crate::error::Result;
 use crate::support::store::{default_if, default_if_too_old, shared_spaces};
 use crate::support::text::quoted;
 
-/// A remote's copy of a space, which syncs do not bring up to date. It is displayed as the rest of
-/// a sentence that begins with the remote.
+/// A remote's copy of a space, which syncs do not bring up to date. See
+/// [`Link::describe`](super::Link::describe).
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct StaleCopy {
@@ -28,24 +27,29 @@ pub struct StaleCopy {
     has_expired: bool,
 }
 
-impl fmt::Display for StaleCopy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "has a stale copy of the space \"{}\"", self.space)?;
-        if let Some(reason) = self.withheld {
-            write!(f, " ({reason})")?;
-        }
-        let sync = format!("`sync --space {}`", quoted(self.space.as_str()));
+impl StaleCopy {
+    /// Continues a sentence that begins with the remote. `program` is the start of a command line
+    /// for the copy's memory.
+    pub(super) fn describe(&self, program: &str) -> String {
+        let name = quoted(self.space.as_str());
+        let reason = self.withheld.map(|reason| format!(" ({reason})"));
+        let reason = reason.unwrap_or_default();
+        let copy = format!("has a stale copy of the space \"{}\"{reason}", self.space);
+        let sync = format!("`{program} sync --space {name}`");
         if !self.has_undelivered_erasure {
-            return write!(f, ". To update it once, run {sync}");
+            return format!("{copy}. To upload all of that space once, run {sync}");
         }
 
-        f.write_str(", and an erasure has not been delivered, so it still holds the erased data")?;
-        if self.has_expired {
-            f.write_str(". That erasure has expired: repeat it with `erase --force`")?;
-        }
-        write!(
-            f,
-            ". To send the erasure along with the rest of the space, run {sync}"
+        let steps = if self.withheld == Some(Withheld::Dropped) {
+            format!("run `{program} placement add {name}`, sync, and erase the data again")
+        } else if self.has_expired {
+            format!("repeat it with --force, because it has expired, and run {sync}")
+        } else {
+            format!("run {sync}")
+        };
+        format!(
+            "{copy}. An erasure has not been delivered, so that copy may hold the erased data. To \
+             deliver it, which uploads the rest of the space too, {steps}"
         )
     }
 }
@@ -154,7 +158,7 @@ pub fn stale_copies(
     let mut spaces = shared_spaces(store)?;
     spaces.retain(|space| held.is_none_or(|held| held.contains_key(space)));
 
-    let mut copies = Vec::new();
+    let mut copies = dropped_copies(store, policy, held, deliveries)?;
     for space in spaces {
         let has_undelivered_erasure = deliveries.is_pending(&space, &requests);
         let has_expired = has_undelivered_erasure && requests.concerning(&space).is_empty();
@@ -166,6 +170,33 @@ pub fn stale_copies(
                 has_undelivered_erasure,
                 withheld,
                 has_expired,
+            });
+        }
+    }
+    Ok(copies)
+}
+
+/// Lists the copies of dropped spaces that have missed an erasure. Other nodes may keep such a copy
+/// up to date, so it does not count as stale otherwise.
+fn dropped_copies(
+    store: &Store,
+    policy: &SpacePolicy,
+    held: Option<&BTreeMap<SpaceName, Versions>>,
+    deliveries: &Deliveries,
+) -> Result<Vec<StaleCopy>> {
+    let requests = default_if(ErrorKind::ReadOnly, default_if_too_old(store.erasures()))?;
+    let mut copies = Vec::new();
+    for (space, versions) in held.into_iter().flatten() {
+        let is_missed = deliveries.missed.contains(space)
+            || requests
+                .iter()
+                .any(|request| versions.precedes_erasure(request, space));
+        if is_missed && policy.withholds(space, Channel::Remote) == Some(Withheld::Dropped) {
+            copies.push(StaleCopy {
+                space: space.clone(),
+                has_undelivered_erasure: true,
+                withheld: Some(Withheld::Dropped),
+                has_expired: false,
             });
         }
     }

@@ -48,6 +48,25 @@ pub fn inherit_limits(shared: &Store, personal: &Store) -> Result<()> {
     })?)
 }
 
+/// Runs `change`, and reports the saved limits that it has lifted.
+pub fn reporting_limits(
+    store: &Store,
+    report: impl Fn(&str),
+    change: impl FnOnce() -> Result<(), consilience::Error>,
+) -> Result<(), consilience::Error> {
+    // `change` reports limits that cannot be read.
+    let limits = || store.cluster().saved_spaces().unwrap_or_default().limits;
+    let before = limits();
+    change()?;
+    let lifted = before.lifted_by(&limits());
+    if !lifted.is_empty() {
+        report(&format!(
+            "these limits of the last server no longer apply: {lifted}"
+        ));
+    }
+    Ok(())
+}
+
 /// Returns the addresses of a shared memory's node, given those of the personal one.
 pub fn with_any_port(addresses: &[String]) -> Vec<String> {
     let replace_port = |address: &String| {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use consilience::{Claim, Config, Ticket};
 
-use super::claims::{Role, inherit_limits, shared_claim, with_any_port};
+use super::claims::{Role, inherit_limits, reporting_limits, shared_claim, with_any_port};
 use super::dialer::Dialer;
 use super::memories::SharedMemories;
 use super::shared_memory::SharedMemory;
@@ -38,6 +38,7 @@ type Report = Arc<dyn Fn(&str) + Send + Sync>;
 /// the personal node.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
+#[allow(clippy::struct_excessive_bools)] // They are independent.
 pub struct SupervisorOptions {
     /// The name that peers show for this machine. Defaults to the host name.
     pub name: String,
@@ -288,7 +289,10 @@ impl Node {
         }
         if role == Some(Role::Server) {
             let cluster = store.cluster();
-            cluster.connect_server(options.config(), None, options.keeps_limits)?;
+            let report = |lifted: &str| report(&format!("in \"{}\", {lifted}", self.memory.name()));
+            reporting_limits(store, report, || {
+                cluster.connect_server(options.config(), None, options.keeps_limits)
+            })?;
         } else {
             store.cluster().connect(options.config())?;
         }

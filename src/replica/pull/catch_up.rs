@@ -582,6 +582,8 @@ impl CatchUpClient {
         }
 
         let peer_has_all = includes(&self.result.versions, &replica.versions);
+        let mut answers = self.result.patterns.values();
+        let has_lost_patterns = answers.any(|theirs| matches!(theirs, Theirs::Lost));
         match self.result.patterns.get(&DAMAGED_LOG) {
             // Once this replica has the marker, the peer takes its removals for losses. The peer
             // has to pull them first.
@@ -590,7 +592,8 @@ impl CatchUpClient {
             }
             // A peer that is behind may restore what has been removed since. The marker stays, so
             // that this does not spread, and so that a peer with all events corrects it.
-            Some(Theirs::Nothing) if !peer_has_all => {
+            // A peer that has lost a pattern cannot tell what this replica is missing of it.
+            Some(Theirs::Nothing) if !peer_has_all || has_lost_patterns => {
                 self.result.patterns.remove(&DAMAGED_LOG);
             }
             _ => {}

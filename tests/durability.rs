@@ -4,6 +4,7 @@
 mod aborts;
 mod adopted_losses;
 mod blocks;
+mod damaged_index;
 #[cfg(target_os = "linux")]
 mod full_disk;
 mod kill;

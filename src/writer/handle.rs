@@ -103,10 +103,9 @@ impl Writer {
             if !is_readable {
                 writer.run(None, &queue);
             } else if let ControlFlow::Continue(first) = writer.run_fast_path(&queue) {
-                match writer.open_trees() {
-                    Ok(()) => writer.run(first, &queue),
-                    Err(error) => tracing::error!(%error, "cannot open the store"),
-                }
+                let opened = writer.open_trees();
+                writer.record_opening(opened);
+                writer.run(first, &queue);
             }
         };
 

@@ -137,9 +137,10 @@ impl Writer {
 
         // The index may have been replaced since `reader` was cloned.
         let key = key(space.as_str(), id);
-        let stored =
-            self.read_index(|| Ok(self.reader().pattern(view.number, &key, Detail::Entries)?))?;
-        self.check_same_replica(space, &view)?;
+        let read = || self.reader().pattern(view.number, &key, Detail::Entries);
+        let stored = self.read(space, &view, read, move |replica| {
+            Ok(replica.storage().pattern(&key).map(drop)?)
+        })?;
         let (entries, contents) = stored
             .map(|stored| (stored.entries, stored.contents))
             .unwrap_or_default();

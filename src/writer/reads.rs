@@ -262,7 +262,7 @@ impl Writer {
 
     /// Runs `read` against the index. On damage, runs `check` on the writer thread so that it hits
     /// the same damage and rebuilds the index, then reads again.
-    fn read<T>(
+    pub(super) fn read<T>(
         &self,
         space: &SpaceName,
         view: &View,

@@ -228,10 +228,17 @@ impl WriterThread {
     /// it is retried before the next job.
     pub fn recover(&mut self) {
         let result = self.reopen();
-        if let Err(error) = &result {
-            tracing::error!(%error, "cannot reopen the store after an error");
-        }
+        self.record_opening(result);
+    }
 
+    /// Records whether the replicas are open. If not, jobs fail until a later attempt succeeds.
+    pub fn record_opening(&mut self, result: Result<()>) {
+        match &result {
+            Err(error) => tracing::error!(%error, "cannot open the store; trying again"),
+            // A failed attempt may have left the fast open path before readers did.
+            Ok(()) if self.failure.is_some() => self.publish_reader(),
+            Ok(()) => {}
+        }
         self.failure = result.err();
     }
 

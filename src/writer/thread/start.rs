@@ -278,7 +278,7 @@ impl WriterThread {
         Ok(())
     }
 
-    fn publish_reader(&self) {
+    pub(super) fn publish_reader(&self) {
         let reader = lock(&self.disk).reader();
         *self
             .shared

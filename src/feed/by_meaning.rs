@@ -339,10 +339,15 @@ impl Assignments<'_> {
                 .and_then(|stored| stored.meaning())
                 .or(reported_embedding.as_deref());
             let series = Series::find(self.patterns, &id);
+            let had_episodes = !new.episodes.is_empty();
             new.episodes.retain(|episode| {
                 !series.cites(episode.as_str())
                     && !self.tombstone_index.is_retracted(episode, &id, embedding)
             });
+            // A deletion may have undone this pattern, and would do so after every report.
+            if stored.is_none() && had_episodes && new.episodes.is_empty() {
+                continue;
+            }
             if let Some(stored) = stored {
                 let old = series.opinion_of(own);
                 let is_known = old.is_some_and(|old| {

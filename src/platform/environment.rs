@@ -27,6 +27,8 @@ pub enum Limit {
     CopiedIndex,
     /// The bytes after which a page of patterns ends.
     Page,
+    /// The markers after which a node starts another sentinel of erased episodes.
+    Sentinel,
 }
 
 /// A simulation's replacement for the real world. `None` keeps the real value.
@@ -53,6 +55,11 @@ pub trait Environment: Send + Sync {
 
     /// Runs before a log file is created, deleted, or grows by `bytes`. An error fails that change.
     fn before_log_change(&self, _bytes: usize) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Runs before a log file is read. An error fails that read.
+    fn before_log_read(&self) -> io::Result<()> {
         Ok(())
     }
 
@@ -119,6 +126,14 @@ pub(crate) fn lowered(limit: Limit) -> Option<usize> {
 pub(crate) fn before_log_change(bytes: usize) -> io::Result<()> {
     match current() {
         Some(environment) => environment.before_log_change(bytes),
+        None => Ok(()),
+    }
+}
+
+/// See [`Environment::before_log_read`].
+pub(crate) fn before_log_read() -> io::Result<()> {
+    match current() {
+        Some(environment) => environment.before_log_read(),
         None => Ok(()),
     }
 }

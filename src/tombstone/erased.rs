@@ -17,6 +17,7 @@ use super::unmatched::Unmatched;
 use crate::model::{
     Change, Digest, EPISODES_MAX, EpisodeId, Invalid, Pattern, PatternId, Snapshot,
 };
+use crate::platform::environment::{self, Limit};
 
 /// The most markers that a node puts into a sentinel. The rest is left for concurrent erasures.
 const MARKERS_MAX: usize = EPISODES_MAX / 4;
@@ -225,6 +226,7 @@ impl Erased {
         mut nonce: u64,
     ) -> Result<Vec<Change>, Invalid> {
         let mut updates = Vec::new();
+        let markers_max = environment::lowered(Limit::Sentinel).unwrap_or(MARKERS_MAX);
         let mut sentinels = self.sentinels.iter().rev();
         let mut markers = markers.iter();
         while markers.len() > 0 {
@@ -236,7 +238,7 @@ impl Erased {
                     0,
                 ),
             };
-            let fitting = markers.by_ref().take(MARKERS_MAX.saturating_sub(used));
+            let fitting = markers.by_ref().take(markers_max.saturating_sub(used));
             let fitting = fitting.map(|marker| marker.with_salt(&salt));
             updates.extend(cite(&salt, to_episodes(fitting)));
         }

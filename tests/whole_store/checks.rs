@@ -1,15 +1,23 @@
 //! Compares what a node serves and stores with the promises that it must keep.
 
+mod copies;
+mod files;
+mod values;
+
 use std::collections::BTreeSet;
-use std::fs;
+use std::sync::Arc;
 
-use consilience::sim::stores::finish_erasures;
-use consilience::{Error, Space, Store};
+use consilience::{BeliefSummary, Error, Space, Store};
 
+pub use self::copies::check_dump;
+pub use self::files::{check_compacted, check_files};
+pub use self::values::{assert_opinions, check_values, opinions};
 use super::node::Node;
 use super::oracle::{Oracle, Promise, Promises, Subject, id_of, number_of, words_of};
 use super::plan::{TENANTS, TOPICS};
-use crate::support::files::paths_in;
+
+/// Each health check waits up to half a second for a new reading.
+const HEALTH_CHECKS_MAX: usize = 20;
 
 pub fn note_id(topic: usize) -> String {
     format!("note-{topic}")
@@ -36,12 +44,15 @@ pub fn check_tenant(
     assert_eq!(jobs, 0, "{node}: a read has queued a job");
 
     let shown = format!("{beliefs:?}");
-    let served = beliefs.iter().flat_map(|belief| belief.episodes());
-    let served: BTreeSet<_> = served.map(|id| number_of(id.as_str())).collect();
     let mut promises = oracle.binding(promises, tenant);
     // A tenant with an unapplied erasure serves nothing.
-    promises.retain(|(promise, _)| *promise != Promise::Kept || !beliefs.is_empty());
-    assert_kept(node, oracle, promises, &served, &[shown]);
+    let is_kept = |promise: &Promise| matches!(promise, Promise::Kept | Promise::CitedAgain);
+    promises.retain(|(promise, _)| !is_kept(promise) || !beliefs.is_empty());
+    assert_kept(node, oracle, &promises, &beliefs, &[shown]);
+    assert!(
+        beliefs.is_empty() || !node.dropped.contains(&tenant),
+        "{node}: a dropped tenant is served"
+    );
     Ok(())
 }
 
@@ -54,42 +65,57 @@ pub fn check_reads(
 ) -> Result<(), Error> {
     let space = node.space(tenant)?;
     let reads = all_reads(node, tenant, &space)?;
-    let mut served = BTreeSet::new();
-    for belief in node.host().tenant(TENANTS[tenant])?.beliefs().iter() {
-        served.extend(belief.episodes().map(|id| number_of(id.as_str())));
-    }
-    for topic in 0..TOPICS {
-        let episodes = space
-            .get(note_id(topic))?
-            .into_iter()
-            .flat_map(|stored| stored.episodes);
-        served.extend(episodes.map(|id| number_of(id.as_str())));
-    }
+    let beliefs = node.host().tenant(TENANTS[tenant])?.beliefs();
+    let promises = oracle.binding(promises, tenant);
+    assert_kept(node, oracle, &promises, &beliefs, &reads);
 
-    assert_kept(
-        node,
-        oracle,
-        oracle.binding(promises, tenant),
-        &served,
-        &reads,
-    );
+    // A note is its own belief.
+    for topic in 0..TOPICS {
+        let note = space.get(note_id(topic))?;
+        let belief = beliefs
+            .iter()
+            .filter(|belief| belief.id() == note_id(topic));
+        let stored = note.iter().flat_map(|note| &note.episodes);
+        assert!(
+            stored.eq(belief.flat_map(|belief| belief.episodes())),
+            "{node}: a note is hidden"
+        );
+    }
     Ok(())
 }
 
-/// Compares promises with the episodes that are `served`, and with the text of some `reads`.
+/// Compares promises with the `beliefs` that are served, and with the text of some `reads`.
 fn assert_kept(
     node: &Node,
     oracle: &Oracle,
-    promises: Promises,
-    served: &BTreeSet<usize>,
+    promises: &Promises,
+    beliefs: &[Arc<BeliefSummary>],
     reads: &[String],
 ) {
-    for (promise, episode) in promises {
+    let mut served = BTreeSet::new();
+    let mut suppressible = BTreeSet::new();
+    let mut meanings = BTreeSet::new();
+    for belief in beliefs {
+        let episodes: Vec<_> = belief.episodes().map(|id| number_of(id.as_str())).collect();
+        let has_embedding = !belief.embedding().is_empty();
+        // A removal reaches a pattern without an embedding only if it has seen all its episodes.
+        let was_seen = |episode: &usize| promises.contains(&(Promise::Suppressed, *episode));
+        if has_embedding || episodes.iter().all(was_seen) {
+            suppressible.extend(episodes.iter().copied());
+        }
+        meanings.extend(has_embedding.then(|| oracle.episodes[episodes[0]].subject));
+        served.extend(episodes);
+    }
+
+    for &(promise, episode) in promises {
         let shows = |text: String| reads.iter().any(|read| read.contains(&text));
-        let is_quoted = matches!(oracle.episodes[episode].subject, Subject::Topic(_));
+        let subject = oracle.episodes[episode].subject;
+        let is_quoted = matches!(subject, Subject::Topic(_));
         let is_broken = match promise {
-            Promise::Kept => !served.contains(&episode),
-            Promise::Removed | Promise::Suppressed => served.contains(&episode),
+            Promise::Kept | Promise::CitedAgain => !served.contains(&episode),
+            Promise::Removed | Promise::Excluded => served.contains(&episode),
+            Promise::Suppressed => suppressible.contains(&episode),
+            Promise::BeliefRemoved => meanings.contains(&subject),
             Promise::Forgotten => shows(id_of(episode)) || is_quoted && shows(words_of(episode)),
             Promise::Erased | Promise::ErasureRequested => false,
         };
@@ -107,7 +133,7 @@ fn all_reads(node: &Node, tenant: usize, space: &Space) -> Result<Vec<String>, E
     let tenant = node.host().tenant(TENANTS[tenant])?;
     let vector = [1.0; TOPICS + 1];
     let step = node.machine().step;
-    let mut reads: [&dyn Fn() -> Result<String, Error>; 9] = [
+    let mut reads: [&dyn Fn() -> Result<String, Error>; 11] = [
         &|| Ok(format!("{:?}", tenant.beliefs())),
         &|| Ok(format!("{:?}", tenant.recall_text("said", 100)?)),
         &|| Ok(format!("{:?}", tenant.recall_vector(&vector, 0.0, 100)?)),
@@ -129,6 +155,14 @@ fn all_reads(node: &Node, tenant: usize, space: &Space) -> Result<Vec<String>, E
         &|| Ok(format!("{:?}", space.query().text("said").run()?)),
         &|| Ok(format!("{:?}", space.query().vector(&vector).run()?)),
         &|| Ok(format!("{:?}", space.trash().suppressed()?)),
+        &|| Ok(format!("{:?}", space.snapshot()?)),
+        &|| {
+            let mut changes = Vec::new();
+            for id in space.inspect().ids()? {
+                changes.extend(space.inspect().history(id)?);
+            }
+            Ok(format!("{changes:?}"))
+        },
         // `check_dump` says when a dump may fail.
         &|| Ok(String::from_utf8(dump(node.store()).unwrap_or_default()).unwrap()),
     ];
@@ -137,63 +171,22 @@ fn all_reads(node: &Node, tenant: usize, space: &Space) -> Result<Vec<String>, E
     reads.iter().map(|read| read()).collect()
 }
 
-/// Checks the promises about erased bytes.
-pub fn check_files(
-    node: &Node,
-    tenant: usize,
-    oracle: &Oracle,
-    promises: &Promises,
-) -> Result<(), Error> {
-    let mut erased = oracle.binding(promises, tenant);
-    erased.retain(|(promise, episode)| {
-        *promise == Promise::ErasureRequested
-            && (node.dropped.contains(&tenant) || promises.contains(&(Promise::Erased, *episode)))
-    });
-    if erased.is_empty() {
-        return Ok(());
-    }
-
-    finish_erasures(node.store())?;
-    for path in paths_in(&node.directory) {
-        let bytes = fs::read(node.directory.join(&path)).unwrap_or_default();
-        let text = String::from_utf8_lossy(&bytes);
-        for (_, episode) in &erased {
-            let path = path.display();
-            assert!(
-                !text.contains(&words_of(*episode)),
-                "{node}: episode {episode} is in {path}"
-            );
-        }
-    }
-    Ok(())
+/// Checks that the health check fails if `is_damaged`, and otherwise passes.
+pub fn check_health(node: &Node, is_damaged: bool) {
+    // A host that is slow to take a reading answers with its previous one.
+    let mut answers = (0..HEALTH_CHECKS_MAX).map(|_| node.host().health());
+    let is_right = answers.any(|health| health.is_err() == is_damaged);
+    assert!(
+        is_right,
+        "{node}: the health check is wrong\n{:?}",
+        node.host().health()
+    );
 }
 
 pub fn dump(store: &Store) -> Result<Vec<u8>, Error> {
     let mut dump = Vec::new();
     store.dump(&mut dump)?;
     Ok(dump)
-}
-
-/// Checks that the dump of a store that passes `verify` loads into an equal store.
-pub fn check_dump(node: &Node) -> Result<(), Error> {
-    let store = node.store();
-    let backup = dump(store)?;
-    if backup.is_empty() {
-        return Ok(());
-    }
-    let copy = Store::in_memory().unwrap();
-    copy.load(&mut backup.as_slice(), None).unwrap();
-    for name in store.spaces()? {
-        let patterns = |store: &Store| -> Result<Vec<_>, Error> {
-            store.existing_space(&name)?.iter().collect()
-        };
-        assert_eq!(
-            patterns(store)?,
-            patterns(&copy).unwrap(),
-            "{node}: the dump differs"
-        );
-    }
-    Ok(())
 }
 
 /// What synced nodes must agree on: the beliefs that a tenant serves, and the roots of its spaces.
@@ -204,15 +197,5 @@ pub fn summary(node: &Node, tenant: usize) -> String {
     let roots = [space, tombstones].map(|space| space.replication().root().unwrap());
 
     let beliefs = node.host().tenant(TENANTS[tenant]).unwrap().beliefs();
-    let beliefs = beliefs.iter().map(|belief| {
-        let episodes: BTreeSet<_> = belief.episodes().collect();
-        (
-            belief.id(),
-            belief.text(),
-            belief.confidence(),
-            belief.episode_count,
-            episodes,
-        )
-    });
-    format!("{roots:?} {:?}", beliefs.collect::<Vec<_>>())
+    format!("{roots:?} {:?}", copies::describe(&beliefs))
 }

@@ -1,6 +1,7 @@
 //! Performs the steps of a history, and tells the oracle what they have promised.
 
 mod backups;
+mod beliefs;
 mod edits;
 mod syncs;
 
@@ -9,14 +10,17 @@ use std::{fs, vec};
 
 use consilience::sim::Random;
 use consilience::sim::stores::resume_roots;
-use consilience::{Error, ErrorKind, ErrorReason};
+use consilience::{ConnectionSettings, Error, ErrorKind, ErrorReason, Versions};
 use itertools::{Itertools, iproduct};
 use tempfile::TempDir;
 
-use super::checks::{check_dump, check_files, check_reads, check_tenant, summary};
-use super::node::Node;
+use super::checks::{
+    assert_opinions, check_compacted, check_dump, check_files, check_health, check_reads,
+    check_tenant, check_values, summary,
+};
+use super::node::{FAILING_READS_MAX, Node};
 use super::oracle::{Oracle, Promise, Promises, REMOVALS, Subject};
-use super::plan::{Action, NODES, Step, TENANTS};
+use super::plan::{Action, NODES, Step, TENANTS, TOPICS};
 use crate::support::files::{delete_path, log_files};
 
 /// Reads and syncs cause further writes, so convergence can take a few rounds.
@@ -31,7 +35,11 @@ pub struct Cluster {
     /// Whether a tenant was erased. An engine that has missed that undoes its later writes too.
     is_erased: [bool; TENANTS.len()],
     /// By tenant and topic.
-    removals: BTreeMap<(usize, usize), Vec<edits::Removal>>,
+    removals: BTreeMap<(usize, usize), Vec<beliefs::Removal>>,
+    /// For each episode that was cited again, the events of its space before and after that.
+    citations: BTreeMap<usize, Option<[Versions; 2]>>,
+    /// Whether the last engine gives each topic the id that the others give to another.
+    swaps_ids: bool,
     /// Whether a log file was lost, and the repair has not been completed.
     has_damage: bool,
     /// Whether a log file was ever lost.
@@ -50,9 +58,13 @@ impl Cluster {
         fs::write(root.path().join("key"), "ab".repeat(32)).unwrap();
         let mut random = Random::new(!seed);
         let scale = random.pick(&[1, 2, 8]);
+        let mut settings = ConnectionSettings::default();
+        settings.quote_episodes = random.percent(90);
+        settings.belief_threshold = random.percent(30).then_some(0.92);
+        let swaps_ids = random.percent(30);
         let node = |number| {
             let directory = root.path().join(format!("node-{number}"));
-            Node::new(directory, random.number(), scale)
+            Node::new(directory, settings.clone(), random.number(), scale)
         };
         Self {
             nodes: std::array::from_fn(node),
@@ -62,6 +74,8 @@ impl Cluster {
             backups: Vec::new(),
             is_erased: Default::default(),
             removals: BTreeMap::new(),
+            citations: BTreeMap::new(),
+            swaps_ids,
             has_damage: false,
             had_damage: false,
             performed: Vec::new(),
@@ -85,12 +99,21 @@ impl Cluster {
         for node in &self.nodes {
             node.machine().step = self.step;
         }
+        self.note_disturbance(step);
+        let has_recovered = {
+            let machine = self.nodes[step.0].machine();
+            machine.has_failed_read && machine.failing_reads.is_empty()
+        };
         if let Err(error) = self.try_perform(step) {
+            self.disturb(step.1);
             assert!(
                 self.explains(step, &error),
                 "{step:?} at step {}: {error}",
                 self.step
             );
+        }
+        if has_recovered {
+            self.nodes[step.0].machine().has_failed_read = false;
         }
         for node in &mut self.nodes {
             if node.machine().changes_left == Some(0) {
@@ -104,6 +127,45 @@ impl Cluster {
                     error.and_then(|error| error.reason()) == Some(ErrorReason::SpaceDropped)
                 };
                 node.dropped = (0..TENANTS.len()).filter(is_dropped).collect();
+            }
+        }
+    }
+
+    /// Tells the oracle which values a step may make unpredictable.
+    fn note_disturbance(&mut self, (node, tenant, action): Step) {
+        match action {
+            Action::RemoveNote(topic) | Action::EraseNote(topic) => {
+                self.oracle.disturb(tenant, Subject::Note(topic));
+            }
+            Action::RemoveBelief(topic)
+            | Action::RemoveForever(topic)
+            | Action::EraseBelief(topic) => {
+                self.oracle.disturb(tenant, Subject::Topic(topic));
+            }
+            Action::EraseTenant => self.disturb(tenant),
+            Action::DropTenant
+            | Action::LoseStore
+            | Action::LoseLogFile(_)
+            | Action::LoseLogFileAndIndex(_) => {
+                self.oracle.lose_writes(node);
+                (0..TENANTS.len()).for_each(|tenant| self.disturb(tenant));
+            }
+            _ => {}
+        }
+    }
+
+    fn disturb(&mut self, tenant: usize) {
+        for topic in 0..TOPICS {
+            self.oracle.disturb(tenant, Subject::Topic(topic));
+            self.oracle.disturb(tenant, Subject::Note(topic));
+        }
+    }
+
+    /// Records a write that may name these episodes.
+    fn handle(&mut self, node: usize, episodes: &[usize]) {
+        for &episode in episodes {
+            if !self.promises[node].contains(&(Promise::Erased, episode)) {
+                self.oracle.handle(node, episode);
             }
         }
     }
@@ -135,12 +197,15 @@ impl Cluster {
             Action::Learn(topic) => self.learn(node, tenant, Subject::Topic(topic), 2)?,
             Action::Overhear(choice) => self.overhear(node, tenant, choice)?,
             Action::WriteNote(topic) => self.write_note(node, tenant, topic)?,
+            Action::CiteAgain(choice) => self.cite_again(node, tenant, choice)?,
             Action::RemoveNote(topic) => self.remove_note(node, tenant, topic)?,
             Action::EraseNote(topic) => self.erase_note(node, tenant, topic)?,
-            Action::RemoveBelief(topic) => self.remove_belief(node, tenant, topic)?,
+            Action::RemoveBelief(topic) => self.remove_belief(node, tenant, topic, false)?,
+            Action::RemoveForever(topic) => self.remove_belief(node, tenant, topic, true)?,
             Action::EraseBelief(topic) => self.erase_belief(node, tenant, topic)?,
             Action::Retract(choice) => self.retract(node, tenant, choice)?,
-            Action::Forget(choice) => self.forget(node, tenant, choice)?,
+            Action::Forget(choice) => self.forget(node, tenant, choice, 1)?,
+            Action::ForgetMany(choice) => self.forget(node, tenant, choice, 3)?,
             Action::EraseTenant => self.erase_tenant(node, tenant)?,
             Action::DropTenant => self.drop_tenant(node, tenant)?,
             Action::AddTenant(peer) => self.add_tenant(node, tenant, peer)?,
@@ -148,11 +213,12 @@ impl Cluster {
                 self.nodes[node].is_placed ^= true;
                 self.restart(node, |_| {});
             }
-            Action::Compact => self.nodes[node].store().maintenance().compact()?,
+            Action::Compact => self.compact(node)?,
             Action::Dump => self.dump(node)?,
             Action::DumpSlowly(pace) => self.dump_slowly(node, pace),
             Action::Load(choice) => self.load(node, choice)?,
-            Action::Restore(choice) => self.restore(node, choice)?,
+            Action::Restore(choice) => self.restore(node, None, choice)?,
+            Action::RestoreTenant(choice) => self.restore(node, Some(tenant), choice)?,
             Action::Pull(peer) => self.pull(node, peer)?,
             Action::PullPartly(peer, choice) => self.pull_partly(node, tenant, peer, choice)?,
             Action::Exchange => self.exchange(node)?,
@@ -164,6 +230,11 @@ impl Cluster {
                 let mut machine = self.nodes[node].machine();
                 machine.free = machine.free.xor(Some(bytes));
             }
+            Action::FailRead(choice) => {
+                let first = choice * choice / 120;
+                let count = 1 + choice % FAILING_READS_MAX;
+                self.nodes[node].machine().failing_reads = first..first + count;
+            }
             Action::LoseIndex => {
                 self.restart(node, |node| delete_path(&node.directory.join("index")));
             }
@@ -174,6 +245,17 @@ impl Cluster {
                 self.promises[node].clear();
                 self.nodes[node].dropped.clear();
                 self.restart(node, |node| delete_path(&node.directory));
+            }
+        }
+        Ok(())
+    }
+
+    fn compact(&self, number: usize) -> Result<(), Error> {
+        let node = &self.nodes[number];
+        node.store().maintenance().compact()?;
+        if !node.is_failing() && !self.has_damage {
+            for tenant in 0..TENANTS.len() {
+                check_compacted(node, tenant, &self.oracle, &self.promises[number]);
             }
         }
         Ok(())
@@ -230,9 +312,13 @@ impl Cluster {
 
     fn check(&self, number: usize) -> Result<(), Error> {
         let node = &self.nodes[number];
+        // A read error is temporary, so it must have no effect from here on.
+        node.machine().failing_reads = 0..0;
+        node.machine().has_failed_read = false;
         let damage = node.store().maintenance().verify()?;
         if !damage.is_empty() {
             assert!(self.has_damage, "{node}: {damage:?}");
+            check_health(node, true);
             return Ok(());
         }
 
@@ -243,7 +329,13 @@ impl Cluster {
             if !node.dropped.contains(&tenant) {
                 check_reads(node, tenant, &self.oracle, &self.promises[number])?;
             }
+            if !node.dropped.contains(&tenant) && !node.may_have_failed() {
+                check_values(node, tenant, &self.oracle)?;
+            }
             check_files(node, tenant, &self.oracle, &self.promises[number])?;
+        }
+        if !node.may_have_failed() && !node.is_placed {
+            check_health(node, false);
         }
         check_dump(node)
     }
@@ -253,7 +345,8 @@ impl Cluster {
     pub fn finish(&mut self) {
         for node in 0..NODES {
             self.nodes[node].machine().free = None;
-            if self.nodes[node].was_full || self.nodes[node].is_failing() {
+            self.nodes[node].machine().failing_reads = 0..0;
+            if self.nodes[node].was_full || self.nodes[node].machine().changes_left.is_some() {
                 self.perform((node, 0, Action::Restart));
             }
             self.perform((node, 0, Action::Check));
@@ -274,15 +367,37 @@ impl Cluster {
             self.report(node, tenant).unwrap();
         }
         self.converge();
+        self.check_opinions();
 
         // A removed belief returns once most of its evidence is new.
-        let removed = self.oracle.end_waivers_of_subjects();
+        let mut removed = self.oracle.end_waivers_of_subjects();
+        removed.retain(|(tenant, subject)| !self.is_removed_forever(*tenant, *subject));
         for &(tenant, subject) in &removed {
             let old = self.oracle.episodes_of(tenant, Some(subject)).len();
-            self.learn(old % NODES, tenant, subject, old + 1).unwrap();
+            // One id in seven is too long to count as evidence.
+            self.learn(old % NODES, tenant, subject, old + old / 6 + 2)
+                .unwrap();
         }
         if !removed.is_empty() {
             self.converge();
+        }
+    }
+
+    /// Checks that the beliefs of nodes that have converged hold the last opinion of each engine.
+    fn check_opinions(&self) {
+        for (tenant, topic) in iproduct!(0..TENANTS.len(), 0..TOPICS) {
+            if !self.oracle.is_plain(tenant, Subject::Topic(topic)) {
+                continue;
+            }
+            let findings = (0..NODES).filter_map(|node| self.finding(node, tenant, topic));
+            let expected = findings.map(|(_, opinion)| opinion).collect_vec();
+            let node = &self.nodes[0];
+            let reader = node.host().tenant(TENANTS[tenant]).unwrap();
+            for belief in reader.beliefs().iter() {
+                if belief.embedding().get(topic) > Some(&0.5) {
+                    assert_opinions(node, &belief.pattern, expected.clone());
+                }
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, ThreadId};
@@ -15,6 +16,9 @@ use consilience::{ConnectionSettings, Error, Host, Space, Store};
 use super::plan::TENANTS;
 use crate::support::files::{copy_path, delete_path};
 
+/// The most reads of the log that fail in a row.
+pub const FAILING_READS_MAX: usize = 4;
+
 /// The time of a step.
 pub fn time_of(step: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000 + step)
@@ -26,6 +30,12 @@ pub struct Machine {
     pub free: Option<usize>,
     /// How many more changes reach the log, if the process is about to be killed.
     pub changes_left: Option<usize>,
+    /// The coming reads of the log that fail, counted from the next one.
+    pub failing_reads: Range<usize>,
+    /// Whether a read has failed, and the node has not completed a step since.
+    pub has_failed_read: bool,
+    /// Whether a read has failed since the process has started.
+    had_failed_read: bool,
     random: Random,
     /// A factor for all size limits.
     scale: usize,
@@ -55,7 +65,7 @@ impl Environment for SharedMachine {
             Limit::LargePattern => 1,
             Limit::PackedChunk => 2,
             Limit::CopiedIndex => 300,
-            Limit::Page => 3,
+            Limit::Page | Limit::Sentinel => 3,
         };
         Some(smallest * self.0.lock().unwrap().scale)
     }
@@ -74,6 +84,18 @@ impl Environment for SharedMachine {
         }
     }
 
+    fn before_log_read(&self) -> io::Result<()> {
+        let mut machine = self.0.lock().unwrap();
+        let Range { start, end } = machine.failing_reads;
+        machine.failing_reads = start.saturating_sub(1)..end.saturating_sub(1);
+        if (start..end).contains(&0) {
+            machine.has_failed_read = true;
+            machine.had_failed_read = true;
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
+        Ok(())
+    }
+
     fn before_log_change(&self, bytes: usize) -> io::Result<()> {
         let mut machine = self.0.lock().unwrap();
         if let Some(left) = &mut machine.changes_left {
@@ -88,6 +110,7 @@ impl Environment for SharedMachine {
 
 pub struct Node {
     pub directory: PathBuf,
+    pub settings: ConnectionSettings,
     /// The episodes that the engine has. They survive the loss of the store.
     pub found: BTreeSet<usize>,
     pub dropped: BTreeSet<usize>,
@@ -102,11 +125,14 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(directory: PathBuf, seed: u64, scale: usize) -> Self {
+    pub fn new(directory: PathBuf, settings: ConnectionSettings, seed: u64, scale: usize) -> Self {
         let machine = Machine {
             step: 0,
             free: None,
             changes_left: None,
+            failing_reads: 0..0,
+            has_failed_read: false,
+            had_failed_read: false,
             random: Random::new(seed),
             scale,
             has_upkeep: seed.is_multiple_of(8),
@@ -114,6 +140,7 @@ impl Node {
         };
         let mut node = Self {
             directory,
+            settings,
             found: BTreeSet::new(),
             dropped: BTreeSet::new(),
             was_full: false,
@@ -155,20 +182,30 @@ impl Node {
         !self.dropped.contains(&tenant) && (tenant == 0 || !self.is_placed)
     }
 
-    /// Whether a write may fail.
+    /// Whether a call may fail.
     pub fn is_failing(&self) -> bool {
         let machine = self.machine();
-        machine.free.is_some() || machine.changes_left.is_some()
+        machine.free.is_some() || machine.changes_left.is_some() || machine.has_failed_read
+    }
+
+    /// Whether a write of this process may have failed. Tenants then list reports from memory, and
+    /// the health check fails until the next write.
+    pub fn may_have_failed(&self) -> bool {
+        self.is_failing() || self.was_full || self.machine().had_failed_read
     }
 
     pub fn start(&mut self) {
         environment::enter(self.machine.clone());
         self.machine().changes_left = None;
-        self.was_full = self.is_failing();
-        let mut settings = ConnectionSettings::default();
-        settings.quote_episodes = true;
+        self.machine().had_failed_read = false;
+        let is_full = self.machine().free.is_some();
+        self.was_full = is_full;
+        let mut settings = self.settings.clone();
         let name = self.directory.file_name().unwrap().to_str().unwrap();
-        self.host = Some(Host::open(&self.directory, name, &settings).unwrap());
+        // A store that has opened must outlast a read error.
+        let options = || Store::options().claimed().replica(name);
+        let store = self.retry(|| options().open(&self.directory));
+        self.host = Some(self.retry(|| Host::new(store.clone(), &settings)));
         self.created.take();
 
         if self.is_placed {
@@ -178,6 +215,17 @@ impl Node {
             settings.spaces = Some(vec![TENANTS[0].into()]);
             self.store().cluster().connect_with(&settings).unwrap();
         }
+    }
+
+    /// Repeats a call that may have failed because of a read error.
+    fn retry<T>(&self, call: impl Fn() -> Result<T, Error>) -> T {
+        for _ in 0..=FAILING_READS_MAX {
+            match call() {
+                Err(_) if self.machine().has_failed_read => {}
+                result => return result.unwrap(),
+            }
+        }
+        call().unwrap()
     }
 
     pub fn stop(&mut self) {

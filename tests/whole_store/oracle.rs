@@ -1,9 +1,10 @@
 //! The promises of the manual, and the nodes that must keep them.
 //!
 //! A successful call makes a promise on its node, and a successful sync passes it on. The oracle
-//! never predicts a state. It only waives a promise where the manual does.
+//! waives a promise only where the manual does. It predicts values only for a subject that has seen
+//! nothing but writes and syncs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What an episode is about: a topic that engines report, or a note that users write.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -18,10 +19,37 @@ pub struct Episode {
     pub tenant: usize,
     pub subject: Subject,
     pub step: u64,
+    /// The node that had it first.
+    pub node: usize,
 }
 
+/// One node's confidence in a pattern.
+#[derive(Clone, Copy, PartialEq, PartialOrd, Debug)]
+pub struct Opinion {
+    pub confidence: f64,
+    pub weight: u32,
+}
+
+impl Opinion {
+    /// Derives the confidence from `choice`.
+    pub fn new(choice: usize, weight: usize) -> Self {
+        Self {
+            confidence: [0.25, 0.875, 0.5, 0.125, 1.0, 0.625, 0.375][choice % 7],
+            weight: weight.try_into().unwrap(),
+        }
+    }
+}
+
+const UUID_END: &str = "-5e1f-4c0d-9a7b-00c0ffee0000";
+
+/// Ids have several forms, up to the greatest length. None contains another.
 pub fn id_of(episode: usize) -> String {
-    format!("episode{episode}x")
+    match episode % 7 {
+        1 | 4 => format!("{episode:08x}{UUID_END}"),
+        2 => format!("épisode {episode}/会話"),
+        5 => format!("{:y<256}", format!("long{episode}")),
+        _ => format!("episode{episode}x"),
+    }
 }
 
 pub fn words_of(episode: usize) -> String {
@@ -29,7 +57,13 @@ pub fn words_of(episode: usize) -> String {
 }
 
 pub fn number_of(id: &str) -> usize {
-    id.trim_matches(char::is_alphabetic).parse().unwrap()
+    match id.strip_suffix(UUID_END) {
+        Some(digits) => usize::from_str_radix(digits, 16).unwrap(),
+        None => id
+            .trim_matches(|c: char| !c.is_ascii_digit())
+            .parse()
+            .unwrap(),
+    }
 }
 
 /// A promise about one episode.
@@ -37,22 +71,31 @@ pub fn number_of(id: &str) -> usize {
 pub enum Promise {
     /// Its belief or note cites it.
     Kept,
+    /// Its note cites it, because it was cited again, and no removal has seen that.
+    CitedAgain,
     /// No belief or note cites it, because it was retracted or its note was removed.
     Removed,
-    /// No belief cites it, because its belief was removed and has no new evidence.
+    /// No belief cites it, because its belief was removed and has too little new evidence.
     Suppressed,
+    /// For the same reason, no belief has the meaning of its topic.
+    BeliefRemoved,
+    /// No belief cites it, because its belief was erased.
+    Excluded,
     /// No read shows it or its quote.
     Forgotten,
-    /// No file has its words, once the node also has the request.
+    /// Once the node also has the request, no file has the words of its note. If it
+    /// [is traceless](Oracle::is_traceless), no file has its id or its quote either.
     Erased,
     /// The node has that request, which outlasts the drop of a tenant.
     ErasureRequested,
 }
 
 /// The promises that a stale copy can undo, through a restore or a repair.
-pub const REMOVALS: [Promise; 4] = [
+pub const REMOVALS: [Promise; 6] = [
     Promise::Removed,
     Promise::Suppressed,
+    Promise::BeliefRemoved,
+    Promise::Excluded,
     Promise::Erased,
     Promise::ErasureRequested,
 ];
@@ -67,9 +110,67 @@ pub struct Oracle {
     waived: Promises,
     /// Like `waived`, for the past and future episodes of a tenant's subject.
     waived_subjects: BTreeSet<(Promise, usize, Subject)>,
+    /// The tenants' subjects that anything but writes and syncs may have changed.
+    disturbed: BTreeSet<(usize, Subject)>,
+    /// The only node whose writes may name an episode. `None` if there are several, or if such a
+    /// write can have missed the episode's erasure.
+    handlers: BTreeMap<usize, Option<usize>>,
+    erased: BTreeSet<usize>,
 }
 
 impl Oracle {
+    /// Whether the values of a subject follow from its writes alone.
+    pub fn is_plain(&self, tenant: usize, subject: Subject) -> bool {
+        !self.disturbed.contains(&(tenant, subject))
+    }
+
+    pub fn disturb(&mut self, tenant: usize, subject: Subject) {
+        self.disturbed.insert((tenant, subject));
+    }
+
+    /// The opinion that was written along with an episode of a note.
+    pub fn opinion_in_note(&self, number: usize) -> Opinion {
+        let Episode {
+            tenant,
+            subject,
+            node,
+            ..
+        } = self.episodes[number];
+        let mut own = self.episodes_of(tenant, Some(subject));
+        own.retain(|other| *other <= number && self.episodes[*other].node == node);
+        Opinion::new(number, own.len())
+    }
+
+    /// Whether an erasure has seen every write that names an episode.
+    pub fn is_traceless(&self, episode: usize) -> bool {
+        self.handlers.get(&episode) != Some(&None)
+    }
+
+    /// Records a write that may name an episode, by a node that does not know of its erasure.
+    pub fn handle(&mut self, node: usize, episode: usize) {
+        let handler = self.handlers.entry(episode).or_insert(Some(node));
+        if *handler != Some(node) || self.erased.contains(&episode) {
+            *handler = None;
+        }
+    }
+
+    pub fn begin_erasure(&mut self, episodes: &[usize]) {
+        self.erased.extend(episodes);
+    }
+
+    /// Records that any node may have writes that name these episodes.
+    pub fn leave_traces(&mut self, episodes: &[usize]) {
+        self.handlers
+            .extend(episodes.iter().map(|episode| (*episode, None)));
+    }
+
+    /// Records that a node may have lost its own writes, which other nodes may still have.
+    pub fn lose_writes(&mut self, node: usize) {
+        for handler in self.handlers.values_mut() {
+            *handler = handler.filter(|handler| *handler != node);
+        }
+    }
+
     /// The episodes so far of a tenant, or of one of its subjects.
     pub fn episodes_of(&self, tenant: usize, subject: Option<Subject>) -> Vec<usize> {
         let matches = |number: &usize| {

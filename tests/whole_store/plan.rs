@@ -18,13 +18,18 @@ pub enum Action {
     /// The engine finds an episode that another engine may have too.
     Overhear(usize),
     WriteNote(usize),
+    /// Cites an episode that a note already has.
+    CiteAgain(usize),
     RemoveNote(usize),
     EraseNote(usize),
     RemoveBelief(usize),
+    RemoveForever(usize),
     EraseBelief(usize),
     /// Retracts an episode from one of the patterns that cite it.
     Retract(usize),
     Forget(usize),
+    /// Deletes several episodes in one call, among others that were never stored.
+    ForgetMany(usize),
     EraseTenant,
     DropTenant,
     /// Adds a dropped tenant again, and pulls it from a node.
@@ -37,6 +42,8 @@ pub enum Action {
     DumpSlowly(usize),
     Load(usize),
     Restore(usize),
+    /// Restores one tenant from a backup of all.
+    RestoreTenant(usize),
     /// Pulls all tenants from a node, or catches up. Nodes are partitioned unless a step syncs
     /// them.
     Pull(usize),
@@ -49,6 +56,8 @@ pub enum Action {
     Crash(usize),
     /// Leaves this many bytes for the log, or frees a disk that is full.
     FillDisk(usize),
+    /// A few of the coming reads of the log fail.
+    FailRead(usize),
     LoseIndex,
     LoseLogFile(usize),
     LoseLogFileAndIndex(usize),
@@ -57,7 +66,7 @@ pub enum Action {
 }
 
 /// One action of each kind, with its weight.
-fn actions(random: &mut Random, node: usize) -> [(Action, usize); 30] {
+fn actions(random: &mut Random, node: usize) -> [(Action, usize); 35] {
     let topic = usize::from(random.percent(25));
     let peer = (node + 1 + random.below(NODES - 1)) % NODES;
     let any = random.below(60);
@@ -67,12 +76,15 @@ fn actions(random: &mut Random, node: usize) -> [(Action, usize); 30] {
         (Action::Learn(topic), 5),
         (Action::WriteNote(topic), 4),
         (Action::Overhear(any), 5),
+        (Action::CiteAgain(any), 2),
         (Action::RemoveNote(topic), 2),
         (Action::EraseNote(topic), 2),
         (Action::RemoveBelief(topic), 2),
+        (Action::RemoveForever(topic), 1),
         (Action::EraseBelief(topic), 1),
         (Action::Retract(any), 5),
         (Action::Forget(any), 3),
+        (Action::ForgetMany(any), 2),
         (Action::EraseTenant, 1),
         (Action::DropTenant, 3),
         (Action::AddTenant(peer), 6),
@@ -82,11 +94,13 @@ fn actions(random: &mut Random, node: usize) -> [(Action, usize); 30] {
         (Action::DumpSlowly(any % 4), 2),
         (Action::Load(any), 2),
         (Action::Restore(any), 1),
+        (Action::RestoreTenant(any), 1),
         (Action::PullPartly(peer, any % 16), 3),
         (Action::Exchange, 4),
         (Action::Restart, 2),
         (Action::Crash(any % 8), 2),
         (Action::FillDisk(any * any), 2),
+        (Action::FailRead(any), 3),
         (Action::LoseIndex, 2),
         (Action::LoseLogFile(any), 1),
         (Action::LoseLogFileAndIndex(any), 1),
@@ -96,10 +110,11 @@ fn actions(random: &mut Random, node: usize) -> [(Action, usize); 30] {
 }
 
 /// Kinds of action whose rules interact, and which a random subset would rarely have together.
-const THEMES: [fn(Action) -> bool; 5] = {
+const THEMES: [fn(Action) -> bool; 9] = {
     use Action::{
-        AddTenant, Compact, DropTenant, DumpSlowly, EraseNote, Forget, Learn, LoseLogFileAndIndex,
-        Overhear, RemoveBelief, Restart, Restore, Retract, WriteNote,
+        AddTenant, CiteAgain, Compact, Crash, DropTenant, Dump, DumpSlowly, EraseBelief, EraseNote,
+        FailRead, Forget, ForgetMany, Learn, LoseIndex, LoseLogFileAndIndex, Overhear,
+        RemoveBelief, RemoveNote, Restart, Restore, Retract, WriteNote,
     };
     [
         |action| matches!(action, Learn(_) | Overhear(_) | Retract(_)),
@@ -115,6 +130,20 @@ const THEMES: [fn(Action) -> bool; 5] = {
             matches!(
                 action,
                 Learn(_) | WriteNote(_) | EraseNote(_) | Restart | DumpSlowly(_) | Restore(_)
+            )
+        },
+        |action| {
+            matches!(
+                action,
+                WriteNote(_) | CiteAgain(_) | RemoveNote(_) | Learn(_)
+            )
+        },
+        |action| matches!(action, Learn(_) | EraseBelief(_) | ForgetMany(_) | Compact),
+        |action| matches!(action, Learn(_) | RemoveBelief(_) | Dump | Restore(_)),
+        |action| {
+            matches!(
+                action,
+                Learn(_) | WriteNote(_) | FailRead(_) | Restart | LoseIndex | Crash(_)
             )
         },
     ]

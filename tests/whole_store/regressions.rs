@@ -179,3 +179,80 @@ fn an_episode_that_is_retracted_from_a_pattern_without_an_embedding_does_not_ret
         ],
     );
 }
+
+/// The manual accepts that a removal does not reach what a pattern without an embedding hides.
+#[test]
+#[ignore = "slow"]
+fn a_removal_covers_only_the_episodes_that_it_has_seen_of_a_pattern_without_an_embedding() {
+    run(
+        711_211,
+        &[
+            (0, 0, Learn(0)),
+            (2, 0, Pull(0)),
+            (1, 0, Overhear(13)),
+            (2, 0, EraseTenant),
+            (0, 0, Learn(0)),
+            (1, 0, Learn(0)),
+            (1, 0, Pull(2)),
+            (1, 0, Pull(0)),
+            (1, 0, RemoveBelief(0)),
+        ],
+    );
+    run(
+        711_809,
+        &[
+            (1, 0, WriteNote(0)),
+            (2, 0, Learn(0)),
+            (1, 0, Overhear(23)),
+            (0, 0, Learn(0)),
+            (1, 0, Learn(1)),
+            (0, 0, Pull(1)),
+            (0, 0, Forget(58)),
+            (1, 0, Learn(0)),
+            (0, 0, RemoveBelief(0)),
+        ],
+    );
+}
+
+#[test]
+fn a_read_error_while_the_full_index_is_opened_does_not_close_the_store() {
+    run(1014, &[(0, 0, FailRead(30)), (0, 0, Place)]);
+}
+
+#[test]
+fn a_peer_that_has_lost_a_pattern_does_not_end_the_repair_of_a_log() {
+    run(
+        1340,
+        &[
+            (1, 0, Learn(1)),
+            (0, 0, Pull(1)),
+            (1, 0, Learn(0)),
+            (1, 0, LoseLogFile(53)),
+            (0, 0, Pull(1)),
+            (1, 0, Learn(0)),
+            (2, 0, Pull(1)),
+            (1, 0, LoseIndex),
+            (1, 0, Pull(2)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow, but part of .ci/run"]
+fn a_report_of_only_retracted_episodes_does_not_recreate_a_deleted_pattern() {
+    run(
+        68,
+        &[
+            (2, 0, AddTenant(0)),
+            (2, 0, Learn(0)),
+            (2, 0, Retract(23)),
+            (2, 0, Retract(26)),
+            (2, 0, AddTenant(0)),
+            (2, 0, Overhear(7)),
+            (1, 0, AddTenant(2)),
+            (2, 0, Forget(44)),
+            (2, 0, RemoveNote(0)),
+            (0, 0, Compact),
+        ],
+    );
+}

@@ -354,6 +354,7 @@ impl Files for LogDirectory {
     }
 
     fn read(&self, at: Position, buffer: &mut [u8]) -> io::Result<usize> {
+        environment::before_log_read()?;
         let (start, file) = self.segments.readable(at)?;
         let mut count = 0;
         while count < buffer.len() {

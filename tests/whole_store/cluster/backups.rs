@@ -111,25 +111,52 @@ impl Cluster {
         Ok(())
     }
 
-    /// A restore writes removed and erased data again, but no forgotten episode.
-    pub(super) fn restore(&mut self, node: usize, choice: usize) -> Result {
+    /// Restores `only` one tenant, or all. That writes what was removed or erased since the backup
+    /// again, but nothing that was deleted before it, and no forgotten episode.
+    pub(super) fn restore(&mut self, node: usize, only: Option<usize>, choice: usize) -> Result {
         let Some((backup, mut promises)) = choose(&self.backups, choice) else {
             return Ok(());
         };
         let text = String::from_utf8_lossy(&backup);
-        for (number, episode) in self.oracle.episodes.clone().into_iter().enumerate() {
-            if text.contains(&id_of(number)) || text.contains(&words_of(number)) {
-                self.oracle.waive(&REMOVALS, &[number]);
-            }
-            // No tombstone hides a manual write.
-            self.oracle
-                .waive_subject(Promise::Suppressed, episode.tenant, episode.subject);
+        if only.is_some()
+            && !TENANTS
+                .iter()
+                .all(|name| text.contains(&format!("\"space\":\"{name}\"")))
+        {
+            return Ok(());
         }
 
-        self.nodes[node]
-            .store()
-            .restore(&mut backup.as_slice(), None)?;
-        promises.retain(|(promise, _)| *promise == Promise::Kept);
+        let is_restored = |tenant: usize| only.is_none_or(|only| only == tenant);
+        for (number, episode) in self.oracle.episodes.clone().into_iter().enumerate() {
+            let is_named = text.contains(&id_of(number)) || text.contains(&words_of(number));
+            if !is_named || !is_restored(episode.tenant) {
+                continue;
+            }
+            self.oracle.disturb(episode.tenant, episode.subject);
+            self.oracle.leave_traces(&[number]);
+            self.oracle
+                .waive(&[Promise::Erased, Promise::ErasureRequested], &[number]);
+
+            let binding = self.oracle.binding(&promises, episode.tenant);
+            let hiding = [Promise::Removed, Promise::Suppressed, Promise::Excluded];
+            if !hiding
+                .iter()
+                .any(|promise| binding.contains(&(*promise, number)))
+            {
+                self.oracle.waive(&REMOVALS, &[number]);
+                // No tombstone hides a manual write.
+                for promise in [Promise::Suppressed, Promise::BeliefRemoved] {
+                    self.oracle
+                        .waive_subject(promise, episode.tenant, episode.subject);
+                }
+            }
+        }
+
+        let store = self.nodes[node].store();
+        store.restore(&mut backup.as_slice(), only.map(|tenant| TENANTS[tenant]))?;
+        promises.retain(|(promise, episode)| {
+            *promise == Promise::Kept && is_restored(self.oracle.episodes[*episode].tenant)
+        });
         if self.is_sound(node) {
             self.receive(node, &promises);
         }

@@ -3,30 +3,27 @@
 
 use std::time::Duration;
 
-use consilience::{Error, Observation, PatternId, Versions};
+use consilience::{Error, Observation, PatternId};
 
 use super::{Cluster, choose};
-use crate::whole_store::checks::note_id;
+use crate::whole_store::checks::{note_id, opinions};
 use crate::whole_store::node::time_of;
 use crate::whole_store::oracle::Promise::{
-    Erased, ErasureRequested, Forgotten, Kept, Removed, Suppressed,
+    CitedAgain, Erased, ErasureRequested, Excluded, Forgotten, Kept, Removed,
 };
-use crate::whole_store::oracle::{Episode, Subject, id_of, number_of, words_of};
-use crate::whole_store::plan::{TENANTS, TOPICS};
+use crate::whole_store::oracle::{Episode, Opinion, Subject, id_of, number_of, words_of};
+use crate::whole_store::plan::{NODES, TENANTS, TOPICS};
 
 type Result<T = ()> = std::result::Result<T, Error>;
 
-/// The number of a topic's episodes when its belief was removed, and the tombstone events that the
-/// node had afterwards, unless it crashed.
-pub type Removal = (usize, Option<Versions>);
-
 impl Cluster {
-    fn new_episode(&mut self, tenant: usize, subject: Subject) -> usize {
+    fn new_episode(&mut self, node: usize, tenant: usize, subject: Subject) -> usize {
         let step = self.step;
         self.oracle.episodes.push(Episode {
             tenant,
             subject,
             step,
+            node,
         });
         self.oracle.episodes.len() - 1
     }
@@ -48,10 +45,24 @@ impl Cluster {
         Ok(episodes.map(|id| number_of(id.as_str())).collect())
     }
 
-    fn patterns_of(&self, node: usize, tenant: usize, topic: usize) -> Result<Vec<PatternId>> {
-        let mut ids = self.nodes[node].space(tenant)?.inspect().ids()?;
-        ids.retain(|id| id.as_str().starts_with(&format!("topic-{topic}")));
-        Ok(ids)
+    /// Waives the promises that a node ends by deleting episodes which it has seen.
+    fn begin_deletion(&mut self, node: usize, tenant: usize, seen: &[usize]) -> Result {
+        self.oracle.waive(&[Kept], seen);
+        self.handle(node, seen);
+        let known = self.nodes[node].space(tenant)?.replication().versions()?;
+        for episode in seen {
+            let has_seen_citation = match self.citations.get(episode) {
+                Some(Some([before, after])) => {
+                    after.missing_in(&known) == before.missing_in(&known)
+                }
+                Some(None) => true,
+                None => false,
+            };
+            if has_seen_citation {
+                self.oracle.waive(&[CitedAgain], &[*episode]);
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn learn(
@@ -61,12 +72,12 @@ impl Cluster {
         subject: Subject,
         count: usize,
     ) -> Result {
-        // New evidence can bring a removed belief back.
-        let earlier = self.oracle.episodes_of(tenant, Some(subject));
-        self.oracle.waive(&[Suppressed], &earlier);
         for _ in 0..count {
-            let episode = self.new_episode(tenant, subject);
+            let episode = self.new_episode(node, tenant, subject);
             self.nodes[node].found.insert(episode);
+        }
+        if let Subject::Topic(topic) = subject {
+            self.count_evidence(tenant, topic);
         }
         self.report(node, tenant)
     }
@@ -77,55 +88,162 @@ impl Cluster {
         self.report(node, tenant)
     }
 
+    /// The episodes of a topic that an engine has, if any, and its opinion.
+    pub(super) fn finding(
+        &self,
+        node: usize,
+        tenant: usize,
+        topic: usize,
+    ) -> Option<(Vec<usize>, Opinion)> {
+        let mut episodes = self.oracle.episodes_of(tenant, Some(Subject::Topic(topic)));
+        episodes.retain(|episode| self.nodes[node].found.contains(episode));
+        let opinion = Opinion::new(episodes.len() + 3 * node, episodes.len());
+        (!episodes.is_empty()).then_some((episodes, opinion))
+    }
+
     /// Reports all that the engine has. Each node has a slightly different vector for a topic.
     pub(super) fn report(&mut self, node: usize, tenant: usize) -> Result {
         let mut run = Vec::new();
         let mut reported = Vec::new();
         for topic in 0..TOPICS {
-            let mut episodes = self.oracle.episodes_of(tenant, Some(Subject::Topic(topic)));
-            episodes.retain(|episode| self.nodes[node].found.contains(episode));
+            let Some((episodes, Opinion { confidence, .. })) = self.finding(node, tenant, topic)
+            else {
+                continue;
+            };
+            let is_swapped = self.swaps_ids && node == NODES - 1;
             let mut vector = [0.0; TOPICS + 1];
             vector[topic] = 1.0;
             vector[TOPICS] = [0.0, 0.01, 0.02][node];
-            if !episodes.is_empty() {
-                let found = Observation::new(format!("topic-{topic}"))
-                    .episodes(episodes.iter().copied().map(id_of))
-                    .vector(&vector)
-                    .confidence([0.25, 0.5, 0.75][episodes.len() % 3]);
-                run.push(found);
-            }
+            let found = Observation::new(format!("topic-{}", topic ^ usize::from(is_swapped)))
+                .episodes(episodes.iter().copied().map(id_of))
+                .vector(&vector)
+                .confidence(confidence)
+                .strength(1.0 - confidence);
+            run.push(found);
             reported.extend(episodes);
         }
+        self.handle(node, &reported);
 
         let describe = |id: &str| {
             let episode = number_of(id);
             let time = time_of(self.oracle.episodes[episode].step);
             Some((time, format!("said {}", words_of(episode))))
         };
-        let host = self.nodes[node].host();
-        let report = host.tenant(TENANTS[tenant])?.report(run, describe)?;
+        let engine = self.nodes[node].host().tenant(TENANTS[tenant])?;
+        let report = engine.report(run.clone(), describe)?;
         if let Some((_, error)) = report.refused.into_iter().next() {
             return Err(error);
         }
-        if !self.nodes[node].dropped.contains(&tenant) && !self.is_erased[tenant] {
+        if self.nodes[node].dropped.contains(&tenant) {
+            return Ok(());
+        }
+        if self.step.is_multiple_of(4) && !self.has_damage {
+            let again = engine.report(run, describe)?;
+            assert_eq!(
+                again.changed, 0,
+                "{}: a repeated report writes",
+                self.nodes[node]
+            );
+        }
+        if !self.is_erased[tenant] {
             self.promise(node, &[Kept], &reported);
+        }
+        self.check_report(node, tenant)
+    }
+
+    /// Checks that a node serves what it has just reported.
+    fn check_report(&self, number: usize, tenant: usize) -> Result {
+        let node = &self.nodes[number];
+        let reader = node.host().tenant(TENANTS[tenant])?;
+        for topic in 0..TOPICS {
+            let is_plain = self.oracle.is_plain(tenant, Subject::Topic(topic));
+            let Some((episodes, opinion)) =
+                self.finding(number, tenant, topic).filter(|_| is_plain)
+            else {
+                continue;
+            };
+            let space = node.space(tenant)?;
+            if let Some(threshold) = node.settings.belief_threshold {
+                let stored = space.inspect().belief_threshold()?;
+                assert!(
+                    (stored - threshold).abs() < 1e-6,
+                    "{node}: the threshold is {stored}"
+                );
+            }
+            // Every member's id finds the belief.
+            for id in space.query().citing(id_of(episodes[0])).ids()? {
+                let belief = reader.belief(id.as_str());
+                let has_opinion =
+                    matches!(belief, Some(belief) if opinions(&belief.pattern).contains(&opinion));
+                assert!(
+                    has_opinion || node.is_failing(),
+                    "{node}: a report is not served"
+                );
+            }
         }
         Ok(())
     }
 
     pub(super) fn write_note(&mut self, node: usize, tenant: usize, topic: usize) -> Result {
-        let episode = self.new_episode(tenant, Subject::Note(topic));
+        let episode = self.new_episode(node, tenant, Subject::Note(topic));
+        let opinion = self.oracle.opinion_in_note(episode);
+        let text = format!("said {:<1000}.", words_of(episode));
         let written = Observation::new(note_id(topic))
             .episodes([id_of(episode)])
-            .text(format!("said {:<1000}.", words_of(episode)));
-        self.nodes[node].space(tenant)?.observe(written)?;
+            .confidence(opinion.confidence)
+            .text(text.clone());
+        let space = self.nodes[node].space(tenant)?;
+        space.observe(written.clone())?;
         self.promise(node, &[Kept], &[episode]);
+        if self.has_damage {
+            return Ok(());
+        }
+
+        let node = &self.nodes[node];
+        let note = space.get(note_id(topic))?.unwrap();
+        let texts: Vec<_> = note
+            .text
+            .iter()
+            .chain(&note.other_texts)
+            .map(ToString::to_string)
+            .collect();
+        assert_eq!(texts, [text], "{node}: a write does not replace the texts");
+        if episode.is_multiple_of(4) {
+            let before = space.replication().versions()?;
+            space.observe(written)?;
+            assert_eq!(
+                space.replication().versions()?,
+                before,
+                "{node}: a repetition writes"
+            );
+        }
+        Ok(())
+    }
+
+    /// A citation wins over every removal that has not seen it.
+    pub(super) fn cite_again(&mut self, node: usize, tenant: usize, choice: usize) -> Result {
+        let mut episodes = self.episodes_in_note(node, tenant, 0)?;
+        episodes.retain(|episode| !self.citations.contains_key(episode));
+        let Some(episode) = choose(&episodes, choice) else {
+            return Ok(());
+        };
+        self.oracle.waive(&[Removed], &[episode]);
+        self.oracle.leave_traces(&[episode]);
+        self.oracle.disturb(tenant, Subject::Note(0));
+        self.citations.insert(episode, None);
+
+        let space = self.nodes[node].space(tenant)?;
+        let before = space.replication().versions()?;
+        space.cite(note_id(0), [id_of(episode)])?;
+        self.citations
+            .insert(episode, Some([before, space.replication().versions()?]));
+        self.promise(node, &[CitedAgain], &[episode]);
         Ok(())
     }
 
     pub(super) fn remove_note(&mut self, node: usize, tenant: usize, topic: usize) -> Result {
         let seen = self.episodes_in_note(node, tenant, topic)?;
-        self.oracle.waive(&[Kept], &seen);
+        self.begin_deletion(node, tenant, &seen)?;
         self.nodes[node].space(tenant)?.remove(note_id(topic))?;
         self.promise(node, &[Removed], &seen);
         Ok(())
@@ -133,58 +251,12 @@ impl Cluster {
 
     pub(super) fn erase_note(&mut self, node: usize, tenant: usize, topic: usize) -> Result {
         let seen = self.episodes_in_note(node, tenant, topic)?;
-        self.oracle.waive(&[Kept], &seen);
+        self.begin_deletion(node, tenant, &seen)?;
+        self.oracle.begin_erasure(&seen);
         let space = self.nodes[node].space(tenant)?;
         space.erase([note_id(topic)], Duration::ZERO)?;
         self.promise(node, &[Removed, Erased, ErasureRequested], &seen);
         Ok(())
-    }
-
-    pub(super) fn remove_belief(&mut self, node: usize, tenant: usize, topic: usize) -> Result {
-        let subject = Subject::Topic(topic);
-        let ids = self.patterns_of(node, tenant, topic)?;
-        let all = self.oracle.episodes_of(tenant, Some(subject));
-        let citations = self.citations(node, tenant)?;
-        if !citations.iter().any(|(episode, _)| all.contains(episode)) {
-            return Ok(());
-        }
-
-        self.oracle.waive_subject(Kept, tenant, subject);
-        let space = self.nodes[node].space(tenant)?;
-        let versions = || match space.replication().tombstones()? {
-            Some(tombstones) => tombstones.replication().versions(),
-            None => Ok(Versions::default()),
-        };
-        let known = versions()?;
-        let result = space.remove_all(ids);
-
-        // Concurrent removals pool their evidence, so what is new for one counts against both.
-        let removals = self.removals.entry((tenant, topic)).or_default();
-        let may_have_returned = removals.iter().any(|(episodes, tombstones)| {
-            *episodes < all.len()
-                && tombstones
-                    .as_ref()
-                    .is_none_or(|theirs| theirs.missing_in(&known) > 0)
-        });
-        removals.push((all.len(), versions().ok()));
-        result?;
-        if !may_have_returned {
-            self.promise(node, &[Suppressed], &all);
-        }
-        Ok(())
-    }
-
-    pub(super) fn erase_belief(&mut self, node: usize, tenant: usize, topic: usize) -> Result {
-        let ids = self.patterns_of(node, tenant, topic)?;
-        self.waive_for_erasure(tenant, topic);
-        let space = self.nodes[node].space(tenant)?;
-        space.erase(ids, Duration::ZERO).map(drop)
-    }
-
-    /// An erasure also deletes the tombstones, and does not cover concurrent writes.
-    fn waive_for_erasure(&mut self, tenant: usize, topic: usize) {
-        let earlier = self.oracle.episodes_of(tenant, Some(Subject::Topic(topic)));
-        self.oracle.waive(&[Kept, Removed, Suppressed], &earlier);
     }
 
     pub(super) fn erase_tenant(&mut self, node: usize, tenant: usize) -> Result {
@@ -193,12 +265,16 @@ impl Cluster {
             seen.extend(self.episodes_in_note(node, tenant, topic)?);
             self.waive_for_erasure(tenant, topic);
         }
-        self.oracle.waive(&[Kept], &seen);
+        self.begin_deletion(node, tenant, &seen)?;
+        let cited = self.episodes_in_beliefs(node, tenant)?;
+        self.handle(node, &cited);
+        self.oracle.begin_erasure(&[&seen[..], &cited].concat());
         self.is_erased[tenant] = true;
 
         let maintenance = self.nodes[node].store().maintenance();
         maintenance.erase_space(TENANTS[tenant], Duration::ZERO)?;
         self.promise(node, &[Removed, Erased, ErasureRequested], &seen);
+        self.promise(node, &[Excluded, Erased, ErasureRequested], &cited);
         Ok(())
     }
 
@@ -207,7 +283,9 @@ impl Cluster {
         let Some((episode, pattern)) = choose(&citations, choice) else {
             return Ok(());
         };
-        self.oracle.waive(&[Kept], &[episode]);
+        self.begin_deletion(node, tenant, &[episode])?;
+        self.oracle
+            .disturb(tenant, self.oracle.episodes[episode].subject);
         // A retraction spares the similar patterns that already cite the episode.
         if citations
             .iter()
@@ -222,20 +300,44 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn forget(&mut self, node: usize, tenant: usize, choice: usize) -> Result {
-        let Some(episode) = choose(&self.oracle.episodes_of(tenant, None), choice) else {
+    /// Deletes up to `count` episodes. With several, the call also names some unknown ones.
+    pub(super) fn forget(
+        &mut self,
+        node: usize,
+        tenant: usize,
+        choice: usize,
+        count: usize,
+    ) -> Result {
+        let all = self.oracle.episodes_of(tenant, None);
+        let episodes: Vec<_> = (0..count)
+            .filter_map(|index| choose(&all, choice + 2 * index))
+            .collect();
+        if episodes.is_empty() {
             return Ok(());
-        };
-        self.oracle.waive(&[Kept], &[episode]);
-        let host = self.nodes[node].host();
-        let spreads = host.tenant(TENANTS[tenant])?.forget([id_of(episode)])?;
+        }
+        self.oracle.waive(&[Kept, CitedAgain], &episodes);
+        self.oracle.leave_traces(&episodes);
+        for episode in &episodes {
+            self.oracle
+                .disturb(tenant, self.oracle.episodes[*episode].subject);
+        }
+
+        let mut ids: Vec<_> = (1..count)
+            .map(|index| format!("unknown-{choice}-{index}"))
+            .collect();
+        ids.extend((count > 1).then(|| "too long ".repeat(30)));
+        ids.extend(episodes.iter().copied().map(id_of));
+        let spreads = self.nodes[node]
+            .host()
+            .tenant(TENANTS[tenant])?
+            .forget(ids)?;
         assert_eq!(
             spreads,
             self.nodes[node].replicates(tenant),
             "forget has the wrong result"
         );
         if !self.nodes[node].dropped.contains(&tenant) {
-            self.promise(node, &[Forgotten], &[episode]);
+            self.promise(node, &[Forgotten], &episodes);
         }
         Ok(())
     }

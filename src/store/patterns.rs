@@ -7,6 +7,7 @@ use std::thread::{self, JoinHandle};
 use super::space::Space;
 use crate::model::codec::key;
 use crate::model::{Key, Pattern};
+use crate::platform::environment;
 use crate::process::Call;
 use crate::writer::Page;
 use crate::writer::Result;
@@ -109,7 +110,8 @@ impl Iterator for Patterns {
 
             let space = self.space.clone();
             self.page = page.into_iter();
-            self.next = next.map(|from| thread::spawn(move || space.page(from)));
+            let read = |from| environment::inherit(move || space.page(from));
+            self.next = next.map(read).map(thread::spawn);
         }
         self.page.next().map(Ok)
     }

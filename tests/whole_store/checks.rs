@@ -115,7 +115,12 @@ fn assert_kept(
             Promise::Kept | Promise::CitedAgain => !served.contains(&episode),
             Promise::Removed | Promise::Excluded => served.contains(&episode),
             Promise::Suppressed => suppressible.contains(&episode),
-            Promise::BeliefRemoved => meanings.contains(&subject),
+            Promise::BeliefRemoved => {
+                matches!(subject, Subject::Removal(topic) if meanings.contains(&Subject::Topic(topic)))
+            }
+            Promise::Cleared => {
+                oracle.is_only_of(node.number, episode) && served.contains(&episode)
+            }
             Promise::Forgotten => shows(id_of(episode)) || is_quoted && shows(words_of(episode)),
             Promise::Erased | Promise::ErasureRequested => false,
         };
@@ -181,6 +186,29 @@ pub fn check_health(node: &Node, is_damaged: bool) {
         "{node}: the health check is wrong\n{:?}",
         node.host().health()
     );
+}
+
+/// Checks the numbers of beliefs and of conflicts in the metrics of a tenant.
+pub fn check_metrics(node: &Node, tenant: usize) -> Result<(), Error> {
+    let space = node.space(tenant)?;
+    let beliefs = space.inspect().belief_summaries()?.len();
+    let overlaps = space.inspect().overlaps()?;
+    let label = format!("space=\"{}\"", TENANTS[tenant]);
+    let expected = [
+        format!("consilience_beliefs{{{label}}} {beliefs}\n"),
+        format!(
+            "{label},kind=\"descriptions\"}} {}\n",
+            overlaps.descriptions
+        ),
+        format!(
+            "{label},kind=\"same_meaning\"}} {}\n",
+            overlaps.same_meaning
+        ),
+    ];
+    let mut answers = (0..HEALTH_CHECKS_MAX).flat_map(|_| node.host().metrics());
+    let is_right = answers.any(|text| expected.iter().all(|line| text.contains(line)));
+    assert!(is_right, "{node}: the metrics are wrong\n{expected:?}");
+    Ok(())
 }
 
 pub fn dump(store: &Store) -> Result<Vec<u8>, Error> {

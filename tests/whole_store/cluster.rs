@@ -15,8 +15,8 @@ use itertools::{Itertools, iproduct};
 use tempfile::TempDir;
 
 use super::checks::{
-    assert_opinions, check_compacted, check_dump, check_files, check_health, check_reads,
-    check_tenant, check_values, summary,
+    assert_opinions, check_compacted, check_dump, check_files, check_health, check_metrics,
+    check_reads, check_tenant, check_values, summary,
 };
 use super::node::{FAILING_READS_MAX, Node};
 use super::oracle::{Oracle, Promise, Promises, REMOVALS, Subject};
@@ -36,6 +36,9 @@ pub struct Cluster {
     is_erased: [bool; TENANTS.len()],
     /// By tenant and topic.
     removals: BTreeMap<(usize, usize), Vec<beliefs::Removal>>,
+    /// By tenant and topic, the events of both spaces after each write that can undo a removal.
+    /// `None` if that write has failed.
+    revivals: BTreeMap<(usize, usize), Vec<Option<[Versions; 2]>>>,
     /// For each episode that was cited again, the events of its space before and after that.
     citations: BTreeMap<usize, Option<[Versions; 2]>>,
     /// Whether the last engine gives each topic the id that the others give to another.
@@ -64,7 +67,7 @@ impl Cluster {
         let swaps_ids = random.percent(30);
         let node = |number| {
             let directory = root.path().join(format!("node-{number}"));
-            Node::new(directory, settings.clone(), random.number(), scale)
+            Node::new(number, directory, settings.clone(), random.number(), scale)
         };
         Self {
             nodes: std::array::from_fn(node),
@@ -74,6 +77,7 @@ impl Cluster {
             backups: Vec::new(),
             is_erased: Default::default(),
             removals: BTreeMap::new(),
+            revivals: BTreeMap::new(),
             citations: BTreeMap::new(),
             swaps_ids,
             has_damage: false,
@@ -148,7 +152,9 @@ impl Cluster {
             | Action::LoseLogFile(_)
             | Action::LoseLogFileAndIndex(_) => {
                 self.oracle.lose_writes(node);
-                (0..TENANTS.len()).for_each(|tenant| self.disturb(tenant));
+                for tenant in 0..TENANTS.len() {
+                    self.disturb(tenant);
+                }
             }
             _ => {}
         }
@@ -202,6 +208,7 @@ impl Cluster {
             Action::EraseNote(topic) => self.erase_note(node, tenant, topic)?,
             Action::RemoveBelief(topic) => self.remove_belief(node, tenant, topic, false)?,
             Action::RemoveForever(topic) => self.remove_belief(node, tenant, topic, true)?,
+            Action::BringBack(topic) => self.bring_back(node, tenant, topic)?,
             Action::EraseBelief(topic) => self.erase_belief(node, tenant, topic)?,
             Action::Retract(choice) => self.retract(node, tenant, choice)?,
             Action::Forget(choice) => self.forget(node, tenant, choice, 1)?,
@@ -336,6 +343,9 @@ impl Cluster {
         }
         if !node.may_have_failed() && !node.is_placed {
             check_health(node, false);
+            if !node.dropped.contains(&0) {
+                check_metrics(node, 0)?;
+            }
         }
         check_dump(node)
     }
@@ -368,6 +378,8 @@ impl Cluster {
         }
         self.converge();
         self.check_opinions();
+
+        self.add_evidence_up_to_tie();
 
         // A removed belief returns once most of its evidence is new.
         let mut removed = self.oracle.end_waivers_of_subjects();

@@ -109,6 +109,7 @@ impl Environment for SharedMachine {
 }
 
 pub struct Node {
+    pub number: usize,
     pub directory: PathBuf,
     pub settings: ConnectionSettings,
     /// The episodes that the engine has. They survive the loss of the store.
@@ -125,7 +126,13 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(directory: PathBuf, settings: ConnectionSettings, seed: u64, scale: usize) -> Self {
+    pub fn new(
+        number: usize,
+        directory: PathBuf,
+        settings: ConnectionSettings,
+        seed: u64,
+        scale: usize,
+    ) -> Self {
         let machine = Machine {
             step: 0,
             free: None,
@@ -139,6 +146,7 @@ impl Node {
             reader: None,
         };
         let mut node = Self {
+            number,
             directory,
             settings,
             found: BTreeSet::new(),
@@ -177,6 +185,12 @@ impl Node {
         Ok(space)
     }
 
+    /// The belief threshold of a tenant, unless that cannot be read.
+    pub fn threshold(&self, tenant: usize) -> Option<f64> {
+        let space = self.store().existing_space(TENANTS[tenant]).ok()?;
+        space.inspect().belief_threshold().ok()
+    }
+
     /// Whether the node syncs a tenant with its peers.
     pub fn replicates(&self, tenant: usize) -> bool {
         !self.dropped.contains(&tenant) && (tenant == 0 || !self.is_placed)
@@ -200,6 +214,10 @@ impl Node {
         self.machine().had_failed_read = false;
         let is_full = self.machine().free.is_some();
         self.was_full = is_full;
+        // Each start has another default threshold, which must not replace a stored one.
+        if let Some(threshold) = &mut self.settings.belief_threshold {
+            *threshold = if *threshold > 0.91 { 0.9 } else { 0.92 };
+        }
         let mut settings = self.settings.clone();
         let name = self.directory.file_name().unwrap().to_str().unwrap();
         // A store that has opened must outlast a read error.

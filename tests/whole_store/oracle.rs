@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub enum Subject {
     Topic(usize),
     Note(usize),
+    /// No engine has such an episode. It stands for one removal of a topic's belief.
+    Removal(usize),
 }
 
 /// Episodes are numbered, and each has an id and words that no other has.
@@ -52,6 +54,11 @@ pub fn id_of(episode: usize) -> String {
     }
 }
 
+/// Whether a tombstone can record an episode as new evidence.
+pub fn can_be_evidence(episode: usize) -> bool {
+    id_of(episode).len() <= 250
+}
+
 pub fn words_of(episode: usize) -> String {
     format!("secret{episode}x")
 }
@@ -77,10 +84,13 @@ pub enum Promise {
     Removed,
     /// No belief cites it, because its belief was removed and has too little new evidence.
     Suppressed,
-    /// For the same reason, no belief has the meaning of its topic.
+    /// It stands for such a removal, and no belief has the meaning of its topic.
     BeliefRemoved,
     /// No belief cites it, because its belief was erased.
     Excluded,
+    /// If only this node has stored it, no belief cites it, because it is older than an erasure of
+    /// its tenant.
+    Cleared,
     /// No read shows it or its quote.
     Forgotten,
     /// Once the node also has the request, no file has the words of its note. If it
@@ -91,7 +101,8 @@ pub enum Promise {
 }
 
 /// The promises that a stale copy can undo, through a restore or a repair.
-pub const REMOVALS: [Promise; 6] = [
+pub const REMOVALS: [Promise; 7] = [
+    Promise::Cleared,
     Promise::Removed,
     Promise::Suppressed,
     Promise::BeliefRemoved,
@@ -112,6 +123,8 @@ pub struct Oracle {
     waived_subjects: BTreeSet<(Promise, usize, Subject)>,
     /// The tenants' subjects that anything but writes and syncs may have changed.
     disturbed: BTreeSet<(usize, Subject)>,
+    /// Those that have had deleted episodes, which disturb less.
+    thinned: BTreeSet<(usize, Subject)>,
     /// The only node whose writes may name an episode. `None` if there are several, or if such a
     /// write can have missed the episode's erasure.
     handlers: BTreeMap<usize, Option<usize>>,
@@ -121,7 +134,24 @@ pub struct Oracle {
 impl Oracle {
     /// Whether the values of a subject follow from its writes alone.
     pub fn is_plain(&self, tenant: usize, subject: Subject) -> bool {
+        self.is_plain_but_for_deletions(tenant, subject)
+            && !self.thinned.contains(&(tenant, subject))
+    }
+
+    pub fn is_plain_but_for_deletions(&self, tenant: usize, subject: Subject) -> bool {
         !self.disturbed.contains(&(tenant, subject))
+    }
+
+    pub fn note_deletion(&mut self, episode: usize) {
+        let Episode {
+            tenant, subject, ..
+        } = self.episodes[episode];
+        self.thinned.insert((tenant, subject));
+    }
+
+    /// Whether only the engine of `node` has written an episode, and that node knows of its writes.
+    pub fn is_only_of(&self, node: usize, episode: usize) -> bool {
+        self.handlers.get(&episode) == Some(&Some(node))
     }
 
     pub fn disturb(&mut self, tenant: usize, subject: Subject) {

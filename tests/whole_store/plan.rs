@@ -24,6 +24,8 @@ pub enum Action {
     EraseNote(usize),
     RemoveBelief(usize),
     RemoveForever(usize),
+    /// Undoes the removals of a belief.
+    BringBack(usize),
     EraseBelief(usize),
     /// Retracts an episode from one of the patterns that cite it.
     Retract(usize),
@@ -66,7 +68,7 @@ pub enum Action {
 }
 
 /// One action of each kind, with its weight.
-fn actions(random: &mut Random, node: usize) -> [(Action, usize); 35] {
+fn actions(random: &mut Random, node: usize) -> [(Action, usize); 36] {
     let topic = usize::from(random.percent(25));
     let peer = (node + 1 + random.below(NODES - 1)) % NODES;
     let any = random.below(60);
@@ -81,6 +83,7 @@ fn actions(random: &mut Random, node: usize) -> [(Action, usize); 35] {
         (Action::EraseNote(topic), 2),
         (Action::RemoveBelief(topic), 2),
         (Action::RemoveForever(topic), 1),
+        (Action::BringBack(topic), 2),
         (Action::EraseBelief(topic), 1),
         (Action::Retract(any), 5),
         (Action::Forget(any), 3),
@@ -110,14 +113,16 @@ fn actions(random: &mut Random, node: usize) -> [(Action, usize); 35] {
 }
 
 /// Kinds of action whose rules interact, and which a random subset would rarely have together.
-const THEMES: [fn(Action) -> bool; 9] = {
+const THEMES: [fn(Action) -> bool; 12] = {
     use Action::{
-        AddTenant, CiteAgain, Compact, Crash, DropTenant, Dump, DumpSlowly, EraseBelief, EraseNote,
-        FailRead, Forget, ForgetMany, Learn, LoseIndex, LoseLogFileAndIndex, Overhear,
-        RemoveBelief, RemoveNote, Restart, Restore, Retract, WriteNote,
+        AddTenant, BringBack, CiteAgain, Compact, Crash, DropTenant, Dump, DumpSlowly, EraseBelief,
+        EraseNote, EraseTenant, FailRead, Forget, ForgetMany, Learn, LoseIndex,
+        LoseLogFileAndIndex, Overhear, RemoveBelief, RemoveNote, Restart, Restore, Retract,
+        WriteNote,
     };
     [
         |action| matches!(action, Learn(_) | Overhear(_) | Retract(_)),
+        |action| matches!(action, Learn(_) | Overhear(_) | Forget(_) | ForgetMany(_)),
         |action| matches!(action, Learn(_) | Overhear(_) | RemoveBelief(_) | Forget(_)),
         |action| {
             matches!(
@@ -140,6 +145,18 @@ const THEMES: [fn(Action) -> bool; 9] = {
         },
         |action| matches!(action, Learn(_) | EraseBelief(_) | ForgetMany(_) | Compact),
         |action| matches!(action, Learn(_) | RemoveBelief(_) | Dump | Restore(_)),
+        |action| {
+            matches!(
+                action,
+                Learn(_) | RemoveBelief(_) | BringBack(_) | EraseBelief(_)
+            )
+        },
+        |action| {
+            matches!(
+                action,
+                Learn(_) | WriteNote(_) | RemoveNote(_) | EraseNote(_) | EraseTenant
+            )
+        },
         |action| {
             matches!(
                 action,
@@ -168,10 +185,11 @@ pub fn random_steps(seed: u64) -> Vec<Step> {
     }
 
     let second_tenant = random.pick(&[0, 30]);
+    let mobility = random.pick(&[15, 50, 50]);
     let mut node = 0;
     let mut steps = Vec::new();
     for _ in 0..random.between(30, 90) {
-        if random.percent(50) {
+        if random.percent(mobility) {
             node = random.below(NODES);
         }
         let tenant = usize::from(random.percent(second_tenant));

@@ -4,20 +4,25 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use consilience::{BeliefSummary, Error, Pattern, Space, Store};
+use consilience::{BeliefSummary, Error, Pattern, Space, Store, Versions};
 use itertools::Itertools;
 
 use super::dump;
 use crate::whole_store::node::Node;
-use crate::whole_store::plan::TOPICS;
+use crate::whole_store::plan::{TENANTS, TOPICS};
 
 type Result<T = ()> = std::result::Result<T, Error>;
 
-/// Checks a store that passes `verify`. The checks take turns to load and to restore the dump.
+/// Checks a store that passes `verify`. The checks take turns to load the dump, to restore it, and
+/// to load one tenant into a replica that has its patterns, but not its tombstones.
 pub fn check_dump(node: &Node) -> Result {
     let backup = dump(node.store())?;
     let copy = Store::in_memory().unwrap();
-    let restores = node.machine().step.is_multiple_of(4);
+    let turn = node.machine().step % 4;
+    let restores = turn == 0;
+    if turn == 2 && node.store().spaces()?.iter().any(|name| name == TENANTS[0]) {
+        check_load_of_one(node, &backup)?;
+    }
     if restores {
         copy.restore(&mut backup.as_slice(), None).unwrap();
     } else {
@@ -50,12 +55,26 @@ pub fn check_dump(node: &Node) -> Result {
     Ok(())
 }
 
+fn check_load_of_one(node: &Node, mut backup: &[u8]) -> Result {
+    let own = node.store().existing_space(TENANTS[0])?;
+    // A compaction may have dropped the events.
+    let Ok(events) = own.replication().events_since(&Versions::default()) else {
+        return Ok(());
+    };
+    let copy = Store::in_memory().unwrap().space(TENANTS[0]).unwrap();
+    copy.replication().apply(&events).unwrap();
+    copy.store().load(&mut backup, Some(TENANTS[0])).unwrap();
+    assert_same(node, "a tombstone of one tenant", [&own, &copy], tombstones)
+}
+
+fn tombstones(space: &Space) -> Result<Vec<Pattern>> {
+    let tombstones = space.replication().tombstones()?;
+    tombstones.as_ref().map_or(Ok(Vec::new()), patterns)
+}
+
 fn compare(node: &Node, spaces: [&Space; 2]) -> Result {
     assert_same(node, "a pattern", spaces, patterns)?;
-    assert_same(node, "a tombstone", spaces, |space| {
-        let tombstones = space.replication().tombstones()?;
-        tombstones.as_ref().map_or(Ok(Vec::new()), patterns)
-    })?;
+    assert_same(node, "a tombstone", spaces, tombstones)?;
     assert_same(node, "a count", spaces, |space| {
         Ok((space.len()?, ids(space)?, space.inspect().dimensions()?))
     })?;

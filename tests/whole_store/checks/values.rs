@@ -43,8 +43,10 @@ pub fn check_values(node: &Node, tenant: usize, oracle: &Oracle) -> Result<(), E
             episodes.len(),
             "{node}: a count is wrong"
         );
+        let sample: BTreeSet<_> = belief.sample().collect();
         assert!(
-            belief.sample().eq(belief.episodes()),
+            sample.len() == episodes.len().min(100)
+                && sample.is_subset(&belief.episodes().collect()),
             "{node}: a sample is wrong"
         );
         assert_summary(node, &belief.pattern);

@@ -7,7 +7,9 @@ use consilience::{Error, Store};
 
 use super::{Cluster, choose};
 use crate::whole_store::checks::dump;
-use crate::whole_store::oracle::{Promise, Promises, REMOVALS, id_of, number_of, words_of};
+use crate::whole_store::oracle::{
+    Promise, Promises, REMOVALS, Subject, id_of, number_of, words_of,
+};
 use crate::whole_store::plan::{Action, TENANTS};
 
 type Result = std::result::Result<(), Error>;
@@ -126,6 +128,7 @@ impl Cluster {
             return Ok(());
         }
 
+        let mut revived = BTreeSet::new();
         let is_restored = |tenant: usize| only.is_none_or(|only| only == tenant);
         for (number, episode) in self.oracle.episodes.clone().into_iter().enumerate() {
             let is_named = text.contains(&id_of(number)) || text.contains(&words_of(number));
@@ -144,16 +147,20 @@ impl Cluster {
                 .any(|promise| binding.contains(&(*promise, number)))
             {
                 self.oracle.waive(&REMOVALS, &[number]);
-                // No tombstone hides a manual write.
-                for promise in [Promise::Suppressed, Promise::BeliefRemoved] {
-                    self.oracle
-                        .waive_subject(promise, episode.tenant, episode.subject);
+                if let Subject::Topic(topic) = episode.subject {
+                    revived.insert((episode.tenant, topic));
                 }
             }
+        }
+        for &(tenant, topic) in &revived {
+            self.begin_revival(tenant, topic);
         }
 
         let store = self.nodes[node].store();
         store.restore(&mut backup.as_slice(), only.map(|tenant| TENANTS[tenant]))?;
+        for (tenant, topic) in revived {
+            self.end_revival(node, tenant, topic)?;
+        }
         promises.retain(|(promise, episode)| {
             *promise == Promise::Kept && is_restored(self.oracle.episodes[*episode].tenant)
         });

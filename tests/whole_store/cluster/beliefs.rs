@@ -2,18 +2,22 @@
 
 use std::time::Duration;
 
-use consilience::{Error, Pattern, Versions};
+use consilience::{Error, Pattern, PatternId, Versions};
 
 use super::Cluster;
 use crate::whole_store::oracle::Promise::{
     BeliefRemoved, Erased, ErasureRequested, Excluded, Kept, Removed, Suppressed,
 };
-use crate::whole_store::oracle::{Subject, number_of};
+use crate::whole_store::oracle::{REMOVALS, Subject, can_be_evidence, number_of};
+use crate::whole_store::plan::{Action, NODES};
 
 type Result<T = ()> = std::result::Result<T, Error>;
 
 /// One removal of a topic's belief.
 pub struct Removal {
+    /// The episode that stands for it.
+    number: usize,
+    patterns: Vec<PatternId>,
     /// The number of the topic's episodes at that time.
     episodes: usize,
     /// The episodes from this index on can be new evidence. Concurrent removals pool theirs.
@@ -25,7 +29,38 @@ pub struct Removal {
     tombstones: Option<Versions>,
 }
 
+impl Removal {
+    /// How many more new episodes leave the belief removed, given `all` episodes of its topic.
+    /// `None` if it may have returned.
+    fn margin(&self, all: &[usize]) -> Option<usize> {
+        let old = self.cited.iter().filter(|index| **index < self.first_new);
+        let new = all[self.first_new..]
+            .iter()
+            .filter(|episode| can_be_evidence(**episode));
+        old.count().checked_sub(new.count())
+    }
+}
+
 impl Cluster {
+    /// The events of a tenant's patterns and of its tombstones on a node.
+    fn versions(&self, node: usize, tenant: usize) -> Result<[Versions; 2]> {
+        let space = self.nodes[node].space(tenant)?;
+        let tombstones = match space.replication().tombstones()? {
+            Some(tombstones) => tombstones.replication().versions()?,
+            None => Versions::default(),
+        };
+        Ok([space.replication().versions()?, tombstones])
+    }
+
+    /// The removals of a topic's belief that a node has received, and that still hold.
+    fn removals_in_force(&self, node: usize, tenant: usize, topic: usize) -> Vec<&Removal> {
+        let binding = self.oracle.binding(&self.promises[node], tenant);
+        let removals = self.removals.get(&(tenant, topic)).into_iter().flatten();
+        removals
+            .filter(|removal| binding.contains(&(BeliefRemoved, removal.number)))
+            .collect()
+    }
+
     /// The stored patterns of a topic, and the episodes that they cite.
     fn patterns_of(
         &self,
@@ -76,11 +111,7 @@ impl Cluster {
         self.oracle.waive_subject(Kept, tenant, subject);
         self.oracle.leave_traces(&all);
         let space = self.nodes[node].space(tenant)?;
-        let versions = || match space.replication().tombstones()? {
-            Some(tombstones) => tombstones.replication().versions(),
-            None => Ok(Versions::default()),
-        };
-        let known = versions()?;
+        let known = self.versions(node, tenant)?;
         let ids = patterns.iter().map(|pattern| &pattern.id);
         let result = if is_forever {
             space.trash().remove_forever(ids).map(drop)
@@ -88,30 +119,57 @@ impl Cluster {
             space.remove_all(ids).map(drop)
         };
 
+        let number = self.new_episode(node, tenant, Subject::Removal(topic));
+        let tombstones = self
+            .versions(node, tenant)
+            .ok()
+            .map(|[_, tombstones]| tombstones);
         let removals = self.removals.entry((tenant, topic)).or_default();
         let is_concurrent = |other: &&Removal| {
             let theirs = other.tombstones.as_ref();
-            theirs.is_none_or(|theirs| theirs.missing_in(&known) > 0)
+            theirs.is_none_or(|theirs| theirs.missing_in(&known[1]) > 0)
         };
         let concurrent = removals.iter().filter(is_concurrent);
         let first_new = concurrent.map(|other| other.first_new).min();
         removals.push(Removal {
+            number,
+            patterns: patterns.iter().map(|pattern| pattern.id.clone()).collect(),
             episodes: all.len(),
             first_new: first_new.unwrap_or(all.len()),
             cited: (0..all.len())
                 .filter(|index| cited.contains(&all[*index]))
                 .collect(),
             is_forever,
-            tombstones: versions().ok(),
+            tombstones,
         });
         self.count_evidence(tenant, topic);
         result?;
 
-        self.promise(node, &[Suppressed], &cited);
-        // Without an embedding, nothing tells which other episodes have that meaning.
-        if patterns.iter().any(|pattern| pattern.embedding.is_some()) {
-            self.promise(node, &[BeliefRemoved], &all[all.len() - 1..]);
+        // No tombstone hides a manual write that it has not seen.
+        let is_seen = |revival: &Option<[Versions; 2]>| match revival {
+            Some(theirs) => theirs
+                .iter()
+                .zip(&known)
+                .all(|(theirs, own)| theirs.missing_in(own) == 0),
+            None => false,
+        };
+        if !self
+            .revivals
+            .entry((tenant, topic))
+            .or_default()
+            .iter()
+            .all(is_seen)
+        {
+            return Ok(());
         }
+        // Without an embedding, nothing tells which other episodes have that meaning. If the
+        // pattern's creator has undone its writes after an erasure, nothing marks that loss either.
+        if patterns.iter().any(|pattern| pattern.embedding.is_some()) {
+            self.promise(node, &[BeliefRemoved], &[number]);
+        } else if self.is_erased[tenant] {
+            return Ok(());
+        }
+        self.promise(node, &[Suppressed], &cited);
         Ok(())
     }
 
@@ -119,15 +177,72 @@ impl Cluster {
     pub(super) fn count_evidence(&mut self, tenant: usize, topic: usize) {
         let all = self.oracle.episodes_of(tenant, Some(Subject::Topic(topic)));
         for removal in self.removals.get(&(tenant, topic)).into_iter().flatten() {
-            let old = removal
-                .cited
-                .iter()
-                .filter(|index| **index < removal.first_new);
-            if all.len() - removal.first_new > old.count() && !removal.is_forever {
-                self.oracle
-                    .waive(&[Suppressed, BeliefRemoved], &all[..removal.episodes]);
+            if removal.margin(&all).is_none() && !removal.is_forever {
+                self.oracle.waive(&[Suppressed], &all[..removal.episodes]);
+                self.oracle.waive(&[BeliefRemoved], &[removal.number]);
             }
         }
+    }
+
+    /// Reports as much new evidence for each removed belief as must leave it removed.
+    pub(super) fn add_evidence_up_to_tie(&mut self) {
+        for (tenant, topic) in Vec::from_iter(self.removals.keys().copied()) {
+            let subject = Subject::Topic(topic);
+            let all = self.oracle.episodes_of(tenant, Some(subject));
+            let node = all.len() % NODES;
+            let removals = self.removals_in_force(node, tenant, topic).into_iter();
+            let Some(mut margin) = removals.filter_map(|removal| removal.margin(&all)).max() else {
+                continue;
+            };
+            let mut count = 0;
+            while margin > 0 {
+                margin -= usize::from(can_be_evidence(self.oracle.episodes.len() + count));
+                count += 1;
+            }
+            self.learn(node, tenant, subject, count).unwrap();
+            self.perform((node, tenant, Action::Check));
+        }
+    }
+
+    /// Call this before a manual write that may undo the removals of a topic's belief.
+    pub(super) fn begin_revival(&mut self, tenant: usize, topic: usize) {
+        self.waive_removals(tenant, topic);
+        self.revivals.entry((tenant, topic)).or_default().push(None);
+    }
+
+    /// Records that the last write of [`Cluster::begin_revival`] has succeeded.
+    pub(super) fn end_revival(&mut self, node: usize, tenant: usize, topic: usize) -> Result {
+        let versions = self.versions(node, tenant)?;
+        let revivals = self.revivals.entry((tenant, topic)).or_default();
+        *revivals.last_mut().unwrap() = Some(versions);
+        Ok(())
+    }
+
+    fn waive_removals(&mut self, tenant: usize, topic: usize) {
+        for subject in [Subject::Topic(topic), Subject::Removal(topic)] {
+            let earlier = self.oracle.episodes_of(tenant, Some(subject));
+            self.oracle.waive(&[Suppressed, BeliefRemoved], &earlier);
+        }
+    }
+
+    pub(super) fn bring_back(&mut self, node: usize, tenant: usize, topic: usize) -> Result {
+        let removals = self.removals_in_force(node, tenant, topic).into_iter();
+        let ids: Vec<_> = removals
+            .flat_map(|removal| removal.patterns.clone())
+            .collect();
+        if ids.is_empty() {
+            return Ok(());
+        }
+        // Only a belief that an engine has reported again can be brought back.
+        self.report(node, tenant)?;
+
+        let all = self.oracle.episodes_of(tenant, Some(Subject::Topic(topic)));
+        self.oracle.waive(&REMOVALS, &all);
+        self.begin_revival(tenant, topic);
+        for id in ids {
+            self.nodes[node].space(tenant)?.trash().restore(id)?;
+        }
+        self.end_revival(node, tenant, topic)
     }
 
     /// Whether no amount of new evidence has to bring a belief back.
@@ -140,10 +255,16 @@ impl Cluster {
     }
 
     pub(super) fn erase_belief(&mut self, node: usize, tenant: usize, topic: usize) -> Result {
-        let (patterns, cited) = self.patterns_of(node, tenant, topic)?;
+        let (patterns, mut cited) = self.patterns_of(node, tenant, topic)?;
+        let mut ids: Vec<_> = patterns.into_iter().map(|pattern| pattern.id).collect();
+        // A removed belief can be erased too.
+        let all = self.oracle.episodes_of(tenant, Some(Subject::Topic(topic)));
+        for removal in self.removals_in_force(node, tenant, topic) {
+            ids.extend(removal.patterns.iter().cloned());
+            cited.extend(removal.cited.iter().map(|index| all[*index]));
+        }
         self.waive_for_erasure(tenant, topic);
         self.handle(node, &cited);
-        let ids = patterns.iter().map(|pattern| &pattern.id);
         self.oracle.begin_erasure(&cited);
         self.nodes[node].space(tenant)?.erase(ids, Duration::ZERO)?;
         self.promise(node, &[Excluded, Erased, ErasureRequested], &cited);
@@ -153,8 +274,8 @@ impl Cluster {
     /// An erasure also deletes the tombstones, and does not cover concurrent writes.
     pub(super) fn waive_for_erasure(&mut self, tenant: usize, topic: usize) {
         let earlier = self.oracle.episodes_of(tenant, Some(Subject::Topic(topic)));
-        self.oracle
-            .waive(&[Kept, Removed, Suppressed, BeliefRemoved], &earlier);
+        self.oracle.waive(&[Kept, Removed], &earlier);
+        self.waive_removals(tenant, topic);
     }
 
     /// The episodes of all topics that a node stores.

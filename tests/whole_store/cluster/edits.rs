@@ -1,15 +1,16 @@
 //! The writes of engines and users. A deletion waives promises before it begins, because it may
 //! take effect even if it fails.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use consilience::{Error, Observation, PatternId};
+use consilience::{BeliefSummary, Error, Observation, PatternId};
 
 use super::{Cluster, choose};
-use crate::whole_store::checks::{note_id, opinions};
+use crate::whole_store::checks::{check_files, check_tenant, note_id, opinions};
 use crate::whole_store::node::time_of;
 use crate::whole_store::oracle::Promise::{
-    CitedAgain, Erased, ErasureRequested, Excluded, Forgotten, Kept, Removed,
+    CitedAgain, Cleared, Erased, ErasureRequested, Excluded, Forgotten, Kept, Removed,
 };
 use crate::whole_store::oracle::{Episode, Opinion, Subject, id_of, number_of, words_of};
 use crate::whole_store::plan::{NODES, TENANTS, TOPICS};
@@ -17,7 +18,7 @@ use crate::whole_store::plan::{NODES, TENANTS, TOPICS};
 type Result<T = ()> = std::result::Result<T, Error>;
 
 impl Cluster {
-    fn new_episode(&mut self, node: usize, tenant: usize, subject: Subject) -> usize {
+    pub(super) fn new_episode(&mut self, node: usize, tenant: usize, subject: Subject) -> usize {
         let step = self.step;
         self.oracle.episodes.push(Episode {
             tenant,
@@ -130,6 +131,7 @@ impl Cluster {
             Some((time, format!("said {}", words_of(episode))))
         };
         let engine = self.nodes[node].host().tenant(TENANTS[tenant])?;
+        let threshold = self.nodes[node].threshold(tenant);
         let report = engine.report(run.clone(), describe)?;
         if let Some((_, error)) = report.refused.into_iter().next() {
             return Err(error);
@@ -148,7 +150,36 @@ impl Cluster {
         if !self.is_erased[tenant] {
             self.promise(node, &[Kept], &reported);
         }
-        self.check_report(node, tenant)
+        if let (Some(before), Some(after)) = (threshold, self.nodes[node].threshold(tenant)) {
+            let default = self.nodes[node]
+                .settings
+                .belief_threshold
+                .filter(|_| before < 0.86);
+            let expected = default.unwrap_or(before);
+            let is_right = (after - expected).abs() < 1e-6 || reported.is_empty();
+            assert!(
+                is_right,
+                "{}: a report sets the threshold to {after}",
+                self.nodes[node]
+            );
+        }
+        self.check_report(node, tenant)?;
+        // Later evidence could excuse what this report has brought back.
+        if self.is_undisturbed(node) {
+            check_tenant(
+                &self.nodes[node],
+                tenant,
+                &self.oracle,
+                &self.promises[node],
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Whether no injected fault has affected a node, or is about to.
+    fn is_undisturbed(&self, node: usize) -> bool {
+        let node = &self.nodes[node];
+        !self.has_damage && !node.may_have_failed() && node.machine().failing_reads.is_empty()
     }
 
     /// Checks that a node serves what it has just reported.
@@ -156,20 +187,31 @@ impl Cluster {
         let node = &self.nodes[number];
         let reader = node.host().tenant(TENANTS[tenant])?;
         for topic in 0..TOPICS {
-            let is_plain = self.oracle.is_plain(tenant, Subject::Topic(topic));
-            let Some((episodes, opinion)) =
-                self.finding(number, tenant, topic).filter(|_| is_plain)
-            else {
+            let subject = Subject::Topic(topic);
+            let Some((episodes, opinion)) = self.finding(number, tenant, topic) else {
                 continue;
             };
-            let space = node.space(tenant)?;
-            if let Some(threshold) = node.settings.belief_threshold {
-                let stored = space.inspect().belief_threshold()?;
+            if self.oracle.is_plain_but_for_deletions(tenant, subject) && !node.is_failing() {
+                let is_reported = |belief: &&Arc<BeliefSummary>| {
+                    let mut cited = belief.episodes().map(|id| number_of(id.as_str()));
+                    !belief.embedding().is_empty()
+                        && cited.any(|episode| episodes.contains(&episode))
+                };
+                let beliefs = reader.beliefs();
+                let has_quote = beliefs
+                    .iter()
+                    .filter(is_reported)
+                    .all(|belief| belief.text().is_some());
                 assert!(
-                    (stored - threshold).abs() < 1e-6,
-                    "{node}: the threshold is {stored}"
+                    has_quote || !node.settings.quote_episodes,
+                    "{node}: a report leaves no quote"
                 );
             }
+            if !self.oracle.is_plain(tenant, subject) {
+                continue;
+            }
+
+            let space = node.space(tenant)?;
             // Every member's id finds the belief.
             for id in space.query().citing(id_of(episodes[0])).ids()? {
                 let belief = reader.belief(id.as_str());
@@ -250,12 +292,28 @@ impl Cluster {
     }
 
     pub(super) fn erase_note(&mut self, node: usize, tenant: usize, topic: usize) -> Result {
-        let seen = self.episodes_in_note(node, tenant, topic)?;
+        let mut seen = self.episodes_in_note(node, tenant, topic)?;
+        // An erasure also covers what was removed from the note before.
+        let binding = self.oracle.binding(&self.promises[node], tenant);
+        let all = self.oracle.episodes_of(tenant, Some(Subject::Note(topic)));
+        seen.extend(
+            all.iter()
+                .filter(|episode| binding.contains(&(Removed, **episode))),
+        );
         self.begin_deletion(node, tenant, &seen)?;
         self.oracle.begin_erasure(&seen);
         let space = self.nodes[node].space(tenant)?;
         space.erase([note_id(topic)], Duration::ZERO)?;
         self.promise(node, &[Removed, Erased, ErasureRequested], &seen);
+        // The next erasure would clean up for this one.
+        if self.is_undisturbed(node) {
+            check_files(
+                &self.nodes[node],
+                tenant,
+                &self.oracle,
+                &self.promises[node],
+            )?;
+        }
         Ok(())
     }
 
@@ -275,6 +333,10 @@ impl Cluster {
         maintenance.erase_space(TENANTS[tenant], Duration::ZERO)?;
         self.promise(node, &[Removed, Erased, ErasureRequested], &seen);
         self.promise(node, &[Excluded, Erased, ErasureRequested], &cited);
+        for topic in 0..TOPICS {
+            let earlier = self.oracle.episodes_of(tenant, Some(Subject::Topic(topic)));
+            self.promise(node, &[Cleared], &earlier);
+        }
         Ok(())
     }
 
@@ -308,7 +370,10 @@ impl Cluster {
         choice: usize,
         count: usize,
     ) -> Result {
-        let all = self.oracle.episodes_of(tenant, None);
+        let mut all = self.oracle.episodes_of(tenant, None);
+        all.retain(|episode| {
+            !matches!(self.oracle.episodes[*episode].subject, Subject::Removal(_))
+        });
         let episodes: Vec<_> = (0..count)
             .filter_map(|index| choose(&all, choice + 2 * index))
             .collect();
@@ -318,8 +383,7 @@ impl Cluster {
         self.oracle.waive(&[Kept, CitedAgain], &episodes);
         self.oracle.leave_traces(&episodes);
         for episode in &episodes {
-            self.oracle
-                .disturb(tenant, self.oracle.episodes[*episode].subject);
+            self.oracle.note_deletion(*episode);
         }
 
         let mut ids: Vec<_> = (1..count)

@@ -255,13 +255,19 @@ fn matches_only_id(keywords: &Keywords, belief: &BeliefSummary) -> bool {
     let mut is_in_id = false;
     for member in &belief.members {
         let id = member.id.as_str();
-        let label = member.label.as_ref().filter(|label| label.as_str() != id);
-        if matches!(label, Some(label) if is_in(label.as_str()))
-            || member.texts().any(|text| is_in(text.as_str()))
-        {
+        let label = member.label.as_ref().map_or(id, |label| label.as_str());
+        // A pattern can take over the description, and thus the label, of one with another id.
+        let is_label_an_id = label == id || has_suffix(label);
+        if is_in(label) && !is_label_an_id || member.texts().any(|text| is_in(text.as_str())) {
             return false;
         }
-        is_in_id |= is_in(id);
+        is_in_id |= is_in(id) || is_in(label);
     }
     is_in_id
+}
+
+/// Whether `label` ends like the id of a reported pattern.
+fn has_suffix(label: &str) -> bool {
+    matches!(label.rsplit_once('~'), Some((_, hash))
+        if hash.len() == SUFFIX_DIGITS && hash.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }

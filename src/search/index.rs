@@ -52,8 +52,6 @@ use crate::writer::{Cursor, lock};
 const FORMAT: u32 = 6;
 /// The blocks of the file are small and cached, because the boost of one query looks up 200 rows.
 const BLOCK_BYTES: u16 = 4096;
-/// The index is rebuilt when stale document numbers outnumber live ones by more than this.
-const STALE_MAX: usize = 10_000;
 /// The estimated memory of an unsaved row besides its content, in bytes: its slot in the map,
 /// unused slots, and two allocations.
 const ENTRY_OVERHEAD: usize = 110;
@@ -300,9 +298,9 @@ impl SearchIndex {
         self.cursor.is_some_and(|cursor| cursor.reaches(end))
     }
 
-    /// Whether so many document numbers are stale that the index should be rebuilt.
+    /// Whether at least as many documents are stale as live. They keep their postings and vectors.
     pub fn needs_rebuild(&self) -> bool {
-        self.lengths.len() > 2 * self.count + STALE_MAX
+        self.lengths.len() > self.count && self.lengths.len() >= 2 * self.count
     }
 
     /// Marks the document of `id` stale, if there is one.

@@ -24,6 +24,20 @@ pub struct Omitted {
     pub incomplete: BTreeSet<Dot>,
 }
 
+impl Omitted {
+    /// Adds an episode that is not among the `named` ones to each incomplete entry of `excerpt`. It
+    /// stands in for the omitted ones, so that no plan removes such an entry as a whole.
+    pub fn stand_in(self, excerpt: &mut Entries, named: &BTreeSet<EpisodeId>) {
+        let placeholder = (0..=named.len())
+            .filter_map(|number| EpisodeId::new(&number.to_string()).ok())
+            .find(|episode| !named.contains(episode))
+            .expect("there are more candidates than named episodes");
+        for dot in self.incomplete {
+            excerpt.add_episodes(dot, [placeholder.clone()]);
+        }
+    }
+}
+
 impl Change {
     /// The only episodes on which the plan for this change depends, or `None` if it needs all.
     pub fn named_episodes(&self) -> Option<&BTreeSet<EpisodeId>> {
@@ -54,16 +68,8 @@ impl Change {
             count: omitted.episode_count,
         };
 
-        // An episode that the change does not name stands in for the omitted ones.
         let named = self.named_episodes().expect("the change has an excerpt");
-        let placeholder = (0..=named.len())
-            .filter_map(|number| EpisodeId::new(&number.to_string()).ok())
-            .find(|episode| !named.contains(episode))
-            .expect("there are more candidates than named episodes");
-        for dot in omitted.incomplete {
-            excerpt.add_episodes(dot, [placeholder.clone()]);
-        }
-
+        omitted.stand_in(&mut excerpt, named);
         self.plan_against(digests, &excerpt, &cited, author, is_foreign, now)
     }
 }

@@ -175,6 +175,22 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.entries_at(&self.key(pattern))
     }
 
+    /// Like [`Replica::entries`], for a plan that concerns only the `named` episodes. Reads no
+    /// others of a large pattern, and lets the plan edit its blocks in place.
+    pub fn entries_with(
+        &self,
+        pattern: &PatternId,
+        named: &BTreeSet<EpisodeId>,
+    ) -> Result<Entries> {
+        let Some(mut excerpt) = self.stored_excerpt(&self.key(pattern), named)? else {
+            return Ok(Entries::default());
+        };
+        if let Some(omitted) = excerpt.omitted {
+            omitted.stand_in(&mut excerpt.entries, named);
+        }
+        Ok(excerpt.entries)
+    }
+
     pub(super) fn entries_at(&self, key: &Key) -> Result<Entries> {
         let stored = self.stored(key)?;
         Ok(stored.map(|stored| stored.entries).unwrap_or_default())

@@ -320,7 +320,7 @@ impl Writer {
     /// Removes deleted episodes and their quotes from a pattern. Tombstones are left unchanged.
     pub fn retract(&self, space: SpaceName, id: PatternId, found: Retraction) -> Result<()> {
         self.wait(OWN_COMMIT, move |writer| {
-            let entries = writer.replica(&space)?.entries(&id)?;
+            let entries = writer.replica(&space)?.entries_with(&id, &found.episodes)?;
             let plan = Planned::retract(&id, &entries, &found.episodes, &found.texts);
             if plan.removes.is_empty() {
                 return Ok(());

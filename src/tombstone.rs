@@ -68,11 +68,13 @@ mod deleted;
 mod erased;
 mod evidence;
 mod exemptions;
+mod hints;
 mod index;
 mod marker;
 mod record;
 mod restore;
 mod retired;
+mod sentinel;
 mod survivors;
 mod tally;
 #[cfg(test)]
@@ -91,10 +93,11 @@ pub use self::deleted::{ErasedHeader, Retraction};
 pub use self::erased::Erased;
 pub use self::evidence::{Admission, EpisodeTimes, Evidence};
 pub use self::exemptions::SharedEpisodes;
-pub use self::index::TombstoneIndex;
+pub use self::index::{TombstoneIndex, Tombstones};
 pub use self::marker::{BY_MEANING, THRESHOLD_SETTING, is_blank, is_sentinel, space_of};
 pub use self::record::Tombstone;
 pub use self::retired::RetiredHeader;
+pub use self::sentinel::{Sentinel, holds_digests};
 pub use self::threshold::Threshold;
 pub use self::updates::{
     Source, cited_again, forever, restored, retracted, retraction_updates, updates_for,

@@ -8,7 +8,7 @@ use super::filter::BeliefFilter;
 use super::groups::Groups;
 use super::summary::BeliefSummaries;
 use crate::model::{Pattern, PatternId, Snapshot};
-use crate::tombstone::Threshold;
+use crate::tombstone::{Threshold, Tombstones};
 
 /// A belief: a group of patterns with similar embeddings, from any node. Returned by
 /// [`Space::current_beliefs`](crate::Space::current_beliefs).
@@ -119,7 +119,7 @@ impl BeliefCache {
 
     /// Regroups the changed patterns, and applies the tombstones. Unpacks the patterns that those
     /// apply to.
-    pub fn update(&mut self, patterns: &mut Snapshot, tombstones: Option<Snapshot>) {
+    pub fn update(&mut self, patterns: &mut Snapshot, tombstones: Option<Tombstones>) {
         let has_new_tombstones = self.filter.set_tombstones(tombstones);
         if !has_new_tombstones && self.changed.is_empty() {
             return;

@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 use super::groups::Groups;
 use crate::model::{EpisodeId, Part, Pattern, PatternId, Snapshot};
-use crate::tombstone::{BY_MEANING, Overrides, Related, TombstoneIndex, Verdict};
+use crate::tombstone::{
+    BY_MEANING, Erased, Overrides, Related, TombstoneIndex, Tombstones, Verdict,
+};
 
 /// Up to this many changed patterns are compared with every tombstone. For more, it is cheaper to
 /// look up the neighbors of each tombstone, which skips most comparisons.
@@ -22,8 +24,8 @@ pub struct BeliefFilter {
     index: TombstoneIndex,
     /// The tombstones that have changed since the last update.
     changed_tombstones: BTreeSet<PatternId>,
-    /// Whether the erased episodes have changed since the last update.
-    has_new_erasures: bool,
+    /// The erased episodes as of the last update.
+    checked: Arc<Erased>,
     /// For each pattern, the ids of the tombstones that have its id or its meaning.
     related: BTreeMap<PatternId, BTreeSet<PatternId>>,
     /// The patterns to which engines have added erased episodes, and the baseless ones.
@@ -37,11 +39,9 @@ pub struct BeliefFilter {
 
 impl BeliefFilter {
     /// Sets the tombstones for the next update. Returns `true` if they have changed.
-    pub fn set_tombstones(&mut self, tombstones: Option<Snapshot>) -> bool {
-        let erased = self.index.erased().clone();
+    pub fn set_tombstones(&mut self, tombstones: Option<Tombstones>) -> bool {
         self.changed_tombstones
             .extend(self.index.rebuild(tombstones));
-        self.has_new_erasures |= !Arc::ptr_eq(&erased, self.index.erased());
         !self.changed_tombstones.is_empty()
     }
 
@@ -85,14 +85,7 @@ impl BeliefFilter {
                 self.relate(patterns, id);
             }
         }
-        let unchecked = std::mem::take(&mut self.unchecked);
-        if std::mem::take(&mut self.has_new_erasures) {
-            self.citing_erased.clear();
-            self.find_erased(patterns.values());
-        } else {
-            self.citing_erased.retain(|id| !unchecked.contains(id));
-            self.find_erased(unchecked.iter().filter_map(|id| patterns.get(id)));
-        }
+        self.find_erased(patterns);
         if !has_new_tombstones && !was_related && !is_related(self) {
             return BTreeSet::new();
         }
@@ -163,12 +156,33 @@ impl BeliefFilter {
         related
     }
 
-    fn find_erased<'a>(&mut self, patterns: impl Iterator<Item = &'a Arc<Pattern>>) {
+    /// Brings `citing_erased` up to date. An episode that was tested before is tested only against
+    /// the erased ones that are new.
+    fn find_erased(&mut self, patterns: &Snapshot) {
         let erased = self.index.erased();
-        let affected =
-            patterns.filter(|pattern| erased.affects(pattern) || erased.is_baseless(pattern));
-        self.citing_erased
-            .extend(affected.map(|pattern| pattern.id.clone()));
+        let checked = std::mem::replace(&mut self.checked, erased.clone());
+        let mut unchecked = std::mem::take(&mut self.unchecked);
+        if !erased.has_rules_of(&checked) {
+            unchecked.extend(patterns.keys().cloned());
+        } else if !(Arc::ptr_eq(erased, &checked) || erased.is_empty() && checked.is_empty()) {
+            let new = erased.since(&checked);
+            let may_be_affected = |pattern: &Pattern| {
+                pattern.episode_count() == 0
+                    || !new.is_empty() && pattern.any_episode(|id| new.contains(&id))
+            };
+            let affected = patterns.values().filter(|pattern| may_be_affected(pattern));
+            unchecked.extend(affected.map(|pattern| pattern.id.clone()));
+            unchecked.append(&mut self.citing_erased);
+        }
+
+        for id in unchecked {
+            match patterns.get(&id) {
+                Some(pattern) if erased.affects(pattern) || erased.is_baseless(pattern) => {
+                    self.citing_erased.insert(id)
+                }
+                _ => self.citing_erased.remove(&id),
+            };
+        }
     }
 
     /// Finds the tombstones that are related to one pattern.

@@ -90,12 +90,22 @@ impl Redact for Option<Pattern> {
     }
 }
 
-impl Redact for Page<Pattern> {
+impl Redact for Vec<Pattern> {
     fn redact(&mut self, space: &SpaceName, deleted: &Erased) -> Result<()> {
-        for pattern in &mut self.0 {
+        for pattern in self {
             deleted.redact(pattern, space.is_hidden());
         }
         Ok(())
+    }
+
+    fn retain_patterns(&mut self, keep: &dyn Fn(&Pattern) -> bool) {
+        self.retain(keep);
+    }
+}
+
+impl Redact for Page<Pattern> {
+    fn redact(&mut self, space: &SpaceName, deleted: &Erased) -> Result<()> {
+        self.0.redact(space, deleted)
     }
 
     fn retain_patterns(&mut self, keep: &dyn Fn(&Pattern) -> bool) {

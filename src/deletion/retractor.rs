@@ -132,6 +132,19 @@ impl Retractor {
         self.watched(space)?.sentinels.deleted()
     }
 
+    /// Loads the erased and deleted episodes of a tombstone space. All readers share the result.
+    pub fn erased(&self, tombstones: &SpaceName) -> Result<Arc<Erased>> {
+        self.sentinels_of(tombstones).erased(&self.writer)
+    }
+
+    fn sentinels_of(&self, tombstones: &SpaceName) -> Arc<Sentinels> {
+        let mut all = lock(&self.sentinels);
+        let entry = all.entry(tombstones.clone());
+        entry
+            .or_insert_with(|| Sentinels::new(tombstones.clone()).into())
+            .clone()
+    }
+
     /// Whether the next retraction that succeeds removes this redacted pattern.
     pub(super) fn removes(&self, space: &SpaceName, pattern: &Pattern, deleted: &Erased) -> bool {
         must_disappear(pattern, deleted, space, &self.writer) == Ok(true)
@@ -185,10 +198,7 @@ impl Retractor {
         let watched = Arc::new(Watched {
             space: space.clone(),
             is_main: tombstones == space_of(space),
-            sentinels: lock(&self.sentinels)
-                .entry(tombstones.clone())
-                .or_insert_with(|| Sentinels::new(tombstones).into())
-                .clone(),
+            sentinels: self.sentinels_of(&tombstones),
             progress: Mutex::default(),
         });
         Some(

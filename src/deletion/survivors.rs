@@ -1,13 +1,14 @@
 //! Finds the patterns that survive a removal, so that engines do not treat them as removed too.
 //! `tombstone/survivors.rs` decides what is recorded.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::model::{Change, Key, Pattern, PatternId, Snapshot, SpaceName};
+use super::retractor::Retractor;
+use crate::model::{Change, Pattern, PatternId, Snapshot, SpaceName};
 use crate::search::{Search, Selection};
-use crate::tombstone::{BY_MEANING, Related, TombstoneIndex, space_of};
+use crate::tombstone::{BY_MEANING, Related, TombstoneIndex, Tombstones, holds_digests, space_of};
 use crate::writer::{Changes, Cursor, Result, Writer, lock, random};
 
 /// The most removals per write for which survivors are recorded, and the most neighbors that are
@@ -40,6 +41,7 @@ pub struct RecentTombstones {
 pub fn record_survivors(
     writer: &Writer,
     search: &Search,
+    retractor: &Retractor,
     recent: &Mutex<Option<RecentTombstones>>,
     space: &SpaceName,
     changes: &[(Change, u64)],
@@ -67,7 +69,7 @@ pub fn record_survivors(
         .take()
         .filter(|cached| cached.space == tombstone_space);
     let mut tombstones = cached.unwrap_or_else(|| RecentTombstones::new(tombstone_space.clone()));
-    tombstones.update(writer)?;
+    tombstones.update(writer, retractor)?;
     let lookup = Lookup {
         writer,
         search,
@@ -102,10 +104,10 @@ impl RecentTombstones {
     }
 
     /// Reads the tombstones that have changed. After an error, `self` must be discarded.
-    fn update(&mut self, writer: &Writer) -> Result<()> {
+    fn update(&mut self, writer: &Writer, retractor: &Retractor) -> Result<()> {
         let changes = |cursor| writer.changes(&self.space, cursor, Duration::ZERO);
         if let Some(changed) = Changes::collect(&mut self.cursor, changes)? {
-            for id in changed {
+            for id in changed.into_iter().filter(|id| !holds_digests(id)) {
                 let tombstones = Arc::make_mut(&mut self.snapshot);
                 match writer.get_readable(&self.space, &id)? {
                     Some(tombstone) => tombstones.insert(id, Arc::new(tombstone)),
@@ -113,25 +115,20 @@ impl RecentTombstones {
                 };
             }
         } else {
-            self.snapshot = read_tombstones(writer, &self.space)?;
+            let patterns = writer.tombstones(&self.space)?.into_iter();
+            let patterns = patterns.filter(|each| !holds_digests(&each.id));
+            self.snapshot = Arc::new(
+                patterns
+                    .map(|each| (each.id.clone(), Arc::new(each)))
+                    .collect(),
+            );
         }
-        self.index.rebuild(Some(self.snapshot.clone()));
+        self.index.rebuild(Some(Tombstones {
+            patterns: self.snapshot.clone(),
+            erased: retractor.erased(&self.space)?,
+        }));
         Ok(())
     }
-}
-
-/// Reads the tombstone space `name`, skipping unreadable tombstones.
-fn read_tombstones(writer: &Writer, name: &SpaceName) -> Result<Snapshot> {
-    let mut tombstones = BTreeMap::new();
-    let mut next = Some(Key::default());
-    while let Some(from) = next {
-        let (patterns, next_key) = writer.page(name, from)?;
-        next = next_key;
-        for pattern in patterns {
-            tombstones.insert(pattern.id.clone(), Arc::new(pattern));
-        }
-    }
-    Ok(Arc::new(tombstones))
 }
 
 impl Lookup<'_> {

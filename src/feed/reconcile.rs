@@ -72,7 +72,7 @@ impl Run<'_> {
         }
 
         let tombstones = &mut self.state.tombstones;
-        tombstones.rebuild(Some(tombstone_space.snapshot()?));
+        tombstones.rebuild(Some(tombstone_space.as_tombstones()?));
         // The index may now be ahead of the cursor, so those changes are reconciled too. The cursor
         // does not advance, because the index may not have all of them.
         let mut cursor = *tombstone_cursor;

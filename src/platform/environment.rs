@@ -29,6 +29,8 @@ pub enum Limit {
     Page,
     /// The markers after which a node starts another sentinel of erased episodes.
     Sentinel,
+    /// The bytes of staged rows after which a replay commits.
+    Replay,
 }
 
 /// A simulation's replacement for the real world. `None` keeps the real value.
@@ -68,6 +70,11 @@ pub trait Environment: Send + Sync {
 
     /// Runs before this thread queues a job for the writer thread.
     fn before_job(&self) {}
+
+    /// Whether deletions write hints, which earlier versions do not.
+    fn writes_hints(&self) -> bool {
+        true
+    }
 
     /// Whether a host does its background work.
     fn allows_upkeep(&self) -> bool {
@@ -150,6 +157,11 @@ pub(crate) fn before_job() {
     if let Some(environment) = current() {
         environment.before_job();
     }
+}
+
+/// See [`Environment::writes_hints`].
+pub(crate) fn writes_hints() -> bool {
+    current().is_none_or(|environment| environment.writes_hints())
 }
 
 /// See [`Environment::allows_upkeep`].

@@ -18,7 +18,7 @@ use super::network::{NetworkCall, NetworkRequest};
 use super::request::Effect::{self, Control, Read, Upkeep, Write};
 use super::request::{LONG, SHORT, call_enum, decode};
 use super::status::{Incarnations, QuickStatus, Status};
-use crate::deletion::{EngineWrites, Shows, SpaceErasure, continuations, record_survivors};
+use crate::deletion::{EngineWrites, Shows, SpaceErasure, continuations};
 use crate::model::codec::{encode, encode_fields};
 use crate::model::{
     Change, Digest, Dot, EpisodeId, Hash4, Key, Metadata, Pattern, PatternId, ReplicaId, SpaceName,
@@ -183,7 +183,7 @@ calls! {
         => writer.apply(&space, events)? == BatchOutcome::All;
     write = Write(space: SpaceName, changes: Writes) -> usize, Write, LONG, encode, Nothing
         => {
-            record_survivors(writer, search, &local.recent_tombstones, &space, &changes)?;
+            local.record_survivors(&space, &changes)?;
             writer.write(&space, changes)?
         };
     /// Like `Write`, for a report from a consolidation engine.
@@ -244,7 +244,7 @@ calls! {
         -> usize, Write, LONG, encode, Nothing
         => {
             let removals: Vec<_> = ids.iter().map(|id| (Change::Remove(id.clone()), 0)).collect();
-            record_survivors(writer, search, &local.recent_tombstones, &space, &removals)?;
+            local.record_survivors(&space, &removals)?;
             writer.forget(space, ids, by)?
         };
     /// Erases patterns that have just been removed. Returns whether the store may have peers.
@@ -292,7 +292,7 @@ calls! {
     remove_forever = RemoveForever(space: SpaceName, removals: Writes)
         -> usize, Write, LONG, encode, Nothing
         => {
-            record_survivors(writer, search, &local.recent_tombstones, &space, &removals)?;
+            local.record_survivors(&space, &removals)?;
             writer.remove_forever(space, removals)?
         };
     /// Drops a space without waiting for another node.
@@ -357,7 +357,7 @@ calls! {
     remove_with_tombstones = RemoveWithTombstones(space: SpaceName, removals: Writes)
         -> [usize; 2], Write, LONG, encode, Nothing
         => {
-            record_survivors(writer, search, &local.recent_tombstones, &space, &removals)?;
+            local.record_survivors(&space, &removals)?;
             writer.remove_with_tombstones(space, removals)?
         };
     /// Replaces the texts of a pattern with several that conflict.

@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use super::network::{Network, NetworkCall, no_network};
 use super::request::{Effect, decode};
 use super::status::{Incarnations, QuickStatus, SpaceStatus, Status};
-use crate::deletion::{Eraser, RecentTombstones, Retractor};
+use crate::deletion::{Eraser, RecentTombstones, Retractor, record_survivors};
 use crate::directory::{StoreDir, read_only, replace_file};
 use crate::keys::{FamilyKey, Keyring, Membership, NETWORK_KEY, SharedKey};
-use crate::model::{ReplicaId, SpaceName};
+use crate::model::{Change, ReplicaId, SpaceName};
 use crate::search::Search;
 use crate::storage::{Files, LogDirectory, MemoryIndex, TemporaryFiles};
 use crate::writer::{Erasure, Error, ErrorKind, Identity, IndexSource, Own, Result, Writer, lock};
@@ -60,7 +60,7 @@ pub struct Local {
     pub opener: Opener,
     pub eraser: Eraser,
     pub retractor: Arc<Retractor>,
-    pub recent_tombstones: Mutex<Option<RecentTombstones>>,
+    recent_tombstones: Mutex<Option<RecentTombstones>>,
     pub search: Arc<Search>,
     pub writer: Writer,
     log: Arc<dyn Files>,
@@ -299,6 +299,18 @@ impl Local {
         let prepared = lock(&self.prepared_network).clone();
         let has_peers = prepared.is_some_and(|network| network.has_peers());
         Ok(self.network().is_some() || has_peers || self.folder().is_some_and(is_member))
+    }
+
+    /// Records the patterns that survive these `changes`, which are about to be written.
+    pub fn record_survivors(&self, space: &SpaceName, changes: &[(Change, u64)]) -> Result<()> {
+        let Self {
+            writer,
+            search,
+            retractor,
+            recent_tombstones,
+            ..
+        } = self;
+        record_survivors(writer, search, retractor, recent_tombstones, space, changes)
     }
 
     /// The application's spaces, excluding hidden ones.

@@ -10,7 +10,7 @@ use crate::beliefs::{BeliefCache, BeliefSummaries, BeliefSummary, Beliefs};
 use crate::deletion::Shows;
 use crate::model::{Pattern, PatternId, Snapshot};
 use crate::process::Call;
-use crate::tombstone::{Overrides, Related, Threshold, TombstoneIndex};
+use crate::tombstone::{Overrides, Related, Threshold, TombstoneIndex, Tombstones};
 use crate::writer::{ErrorKind, Result};
 
 /// Counts of the ways in which the patterns of a space overlap. See [`Inspector::overlaps`].
@@ -81,7 +81,7 @@ impl Space {
         self.with_view(episodes, |view| {
             // Feeds write tombstones before patterns, so readers take them in the opposite order.
             let tombstones = self.passive().tombstone_snapshot()?;
-            let threshold = Threshold::of_space(tombstones.as_ref());
+            let threshold = Threshold::of_space(tombstones.as_ref().map(|all| &all.patterns));
             let cache = &mut view.belief_cache;
             cache.take_if(|cache| cache.threshold() != threshold);
 
@@ -92,9 +92,9 @@ impl Space {
     }
 
     /// Returns a snapshot of this space's tombstones, or `None` if it has no tombstone space.
-    pub(crate) fn tombstone_snapshot(&self) -> Result<Option<Snapshot>> {
+    pub(crate) fn tombstone_snapshot(&self) -> Result<Option<Tombstones>> {
         // `Replication::tombstones` would leave the fast open path to compute the root.
-        match self.tombstone_space().snapshot() {
+        match self.tombstone_space().as_tombstones() {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             snapshot => snapshot.map(Some),
         }

@@ -2,17 +2,20 @@
 //!
 //! A view is loaded on first use and then updated incrementally from a change cursor. Updates are
 //! copy-on-write, so a snapshot never changes after it has been returned. A view only reads
-//! passively, so that its lock is never held across a commit.
+//! passively, so that its lock is never held across a commit. The view of a tombstone space has
+//! the erased episodes only in decoded form.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+use itertools::Either;
 
 use super::handle::cached::View;
 use super::patterns::Partition;
 use super::space::Space;
 use crate::deletion::Shows;
 use crate::model::{Growth, Pattern, PatternId, Snapshot};
-use crate::tombstone::Erased;
+use crate::tombstone::{Erased, Sentinel, Tombstones, holds_digests};
 use crate::writer::{ErrorKind, Result, lock};
 
 /// Reading a pattern with this many episodes again is as fast as finding out what has changed.
@@ -35,7 +38,32 @@ impl Space {
     /// The patterns stay in memory until the store is closed or the space is dropped. For a single
     /// pass, use [`Space::iter`].
     pub fn snapshot(&self) -> Result<Snapshot> {
-        self.with_view(Episodes::Listed, |view| view.patterns.clone())
+        let (mut patterns, sentinels) = self.with_view(Episodes::Listed, |view| {
+            (view.patterns.clone(), view.sentinels.clone())
+        })?;
+        for id in sentinels {
+            match self.get(&id) {
+                Err(error) if error.kind() == ErrorKind::Damaged => {}
+                sentinel => {
+                    Arc::make_mut(&mut patterns).extend(sentinel?.map(|each| (id, Arc::new(each))));
+                }
+            }
+        }
+        Ok(patterns)
+    }
+
+    /// Like [`Space::snapshot`], for a tombstone space.
+    pub(crate) fn as_tombstones(&self) -> Result<Tombstones> {
+        let (patterns, erased, is_local) = self.with_view(Episodes::Listed, |view| {
+            (view.patterns.clone(), view.erased.clone(), view.is_local)
+        })?;
+        let erased = match self.store.local().filter(|_| is_local) {
+            Some(local) => local.retractor.erased(&self.name)?,
+            // The store was handed over just now, so the view has to load the sentinels itself.
+            None if is_local => return self.as_tombstones(),
+            None => erased,
+        };
+        Ok(Tombstones { patterns, erased })
     }
 
     /// Whether a report is storing new patterns. A read of the beliefs would take those that are
@@ -78,35 +106,31 @@ impl Space {
 
 impl View {
     fn update(&mut self, space: &Space) -> Result<()> {
-        let mut cursor = self.cursor;
+        let local = space.store.local();
+        let has_sentinels = space.name.is_hidden();
+        let mut cursor = self
+            .cursor
+            .filter(|_| !has_sentinels || self.is_local == local.is_some());
         let changed = space.changed_since(&mut cursor)?;
         // Each of the following reads redacts at least these episodes.
-        let deleted = space
-            .store
-            .local()
-            .and_then(|local| local.retractor.deleted(&space.name));
-        let deleted_count = deleted.as_deref().map_or(0, Erased::deleted_count);
+        let deleted = local.and_then(|local| local.retractor.deleted(&space.name));
         let Some(mut changed) = changed else {
-            // Threads that prefetch would each leave a fragmented heap behind.
-            let entries = Partition::split(space, 1)
-                .into_iter()
-                .flatten()
-                .map(|pattern| {
-                    let pattern = pattern?;
-                    Ok((pattern.id.clone(), self.packed(pattern)))
-                });
-            self.patterns = Arc::new(entries.collect::<Result<_>>()?);
-            self.belief_cache = None;
+            self.load(space)?;
             self.cursor = cursor;
-            self.deleted_count = deleted_count;
+            self.deleted = deleted;
             return Ok(());
         };
 
+        if has_sentinels {
+            let sentinels;
+            (sentinels, changed) = changed.into_iter().partition(holds_digests);
+            self.update_sentinels(space, sentinels)?;
+        }
         let mut growth = self.growth(space, &changed);
-        if let Some(deleted) = deleted.filter(|_| deleted_count != self.deleted_count) {
+        if let Some(new) = self.new_deletions(deleted.as_ref()) {
             let is_tombstone = space.name.is_hidden();
             for (id, old) in &*self.patterns {
-                if deleted.needs_redaction(old, is_tombstone) {
+                if new.needs_redaction(old, is_tombstone) {
                     growth.remove(id);
                     changed.insert(id.clone());
                 }
@@ -148,8 +172,67 @@ impl View {
             }
         }
         self.cursor = cursor;
-        self.deleted_count = deleted_count;
+        self.deleted = deleted;
         Ok(())
+    }
+
+    /// Reads all patterns.
+    fn load(&mut self, space: &Space) -> Result<()> {
+        let has_sentinels = space.name.is_hidden();
+        let read =
+            || space.read_locally(Shows::content, |local| local.writer.tombstones(&space.name));
+        let tombstones = has_sentinels.then(read).flatten().transpose()?;
+        let is_local = tombstones.is_some();
+        let patterns = match tombstones {
+            Some(tombstones) => Either::Left(tombstones.into_iter().map(Ok)),
+            // Threads that prefetch would each leave a fragmented heap behind.
+            None => Either::Right(Partition::split(space, 1).into_iter().flatten()),
+        };
+
+        let mut entries = Vec::new();
+        let mut sentinels = Vec::new();
+        for pattern in patterns {
+            let pattern = pattern?;
+            if has_sentinels && holds_digests(&pattern.id) {
+                let sentinel = (!is_local).then(|| Sentinel::read(&pattern));
+                sentinels.push((pattern.id, sentinel));
+            } else {
+                entries.push((pattern.id.clone(), self.packed(pattern)));
+            }
+        }
+        self.patterns = Arc::new(BTreeMap::from_iter(entries));
+        self.sentinels = sentinels.iter().map(|(id, _)| id.clone()).collect();
+        self.erased = Erased::default().updated(sentinels).into();
+        self.is_local = is_local;
+        self.belief_cache = None;
+        Ok(())
+    }
+
+    fn update_sentinels(&mut self, space: &Space, changed: BTreeSet<PatternId>) -> Result<()> {
+        self.sentinels.extend(changed.iter().cloned());
+        if self.is_local || changed.is_empty() {
+            return Ok(());
+        }
+        let mut sentinels = Vec::new();
+        for id in changed {
+            match space.get(&id) {
+                Err(error) if error.kind() == ErrorKind::Damaged => {}
+                pattern => sentinels.push((id, pattern?.as_ref().map(Sentinel::read))),
+            }
+        }
+        self.erased = self.erased.updated(sentinels).into();
+        Ok(())
+    }
+
+    /// Returns at least those `deleted` episodes for which the patterns have not been redacted, or
+    /// `None` if there are none.
+    fn new_deletions(&self, deleted: Option<&Arc<Erased>>) -> Option<Erased> {
+        let new = match (deleted?, &self.deleted) {
+            (new, Some(old)) if Arc::ptr_eq(new, old) => return None,
+            (new, Some(old)) => new.since(old),
+            (new, None) => Erased::clone(new),
+        };
+        (new.deleted_count() > 0).then_some(new)
     }
 
     /// Packs a large pattern, unless a reader or a tombstone needs it whole.

@@ -20,8 +20,7 @@ use crate::platform::environment;
 use crate::process::{Call, Capability};
 use crate::replica::State;
 use crate::tombstone::{
-    Erased, Tombstone, TombstoneIndex, expire, has_lost_text, keeps_content, real_embedding,
-    real_label,
+    Tombstone, TombstoneIndex, expire, has_lost_text, keeps_content, real_embedding, real_label,
 };
 use crate::writer::{Error, ErrorKind, Result, milliseconds, random, time};
 
@@ -187,6 +186,7 @@ impl Trash<'_> {
             .space
             .tombstone_snapshot()?
             .unwrap_or_default()
+            .patterns
             .values()
         {
             forgotten.extend(self.entry(tombstone, &mut hidden)?);
@@ -267,7 +267,7 @@ impl Trash<'_> {
         if recorded.len() < pattern.episodes.len()
             && let Some(tombstones) = self.space.tombstone_snapshot()?
         {
-            let erased = Erased::read(&tombstones);
+            let erased = tombstones.erased;
             let episodes = pattern.episodes.iter();
             recorded.extend(episodes.filter(|episode| erased.contains(episode)).cloned());
         }

@@ -19,7 +19,7 @@ use crate::model::{
 
 /// The most episodes per tombstone update. Even the longest ids then fit into one event. The number
 /// is a multiple of six, so that the two or three markers of a reported episode are never split.
-const UPDATE_SIZE: usize = 8190;
+pub(super) const UPDATE_SIZE: usize = 8190;
 
 /// Placeholder label of a tombstone that has no real one. Omitting the label would require disk
 /// format 2.

@@ -88,11 +88,8 @@ impl Erased {
         episodes: &BTreeSet<EpisodeId>,
         nonce: u64,
     ) -> Result<Vec<Change>, Invalid> {
-        let mut markers = Vec::new();
-        for episode in episodes {
-            markers.push(Unsalted::Id(Marker::Erased, episode.as_str()));
-            markers.push(Unsalted::Id(Marker::Deleted, episode.as_str()));
-        }
+        let markers = episodes.iter().map(|id| Unsalted::Deleted(id.as_str()));
+        let markers: Vec<_> = markers.collect();
         let mut updates = self.append(&markers, nonce)?;
         let flag = Marker::HasDeletions.to_episode()?;
         updates.push(Change::Cite(

@@ -2,91 +2,139 @@
 //!
 //! An erasure deletes the tombstone too, so only salted digests of the episodes remain. They are
 //! markers of sentinel patterns, whose random ids are the salts. Erasures share a sentinel until it
-//! is full, because each sentinel costs one hash for every reported episode.
+//! is full. A lookup takes one hash for all sentinels with hints, and one for each of the others.
+
+mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::sync::Arc;
 
-use super::content::cite;
+use self::table::HintTable;
+use super::content::UPDATE_SIZE;
 use super::exemptions::{Exemption, Exemptions, SharedEpisodes};
 use super::marker::{
     ERASED_PREFIX, Marker, Unsalted, id_digest, is_marker, nonce_text, salted, to_episodes,
 };
 use super::record::Tombstone;
+use super::sentinel::{Digests, Sentinel};
 use super::unmatched::Unmatched;
-use crate::model::{
-    Change, Digest, EPISODES_MAX, EpisodeId, Invalid, Pattern, PatternId, Snapshot,
-};
+use crate::model::{Change, Digest, EPISODES_MAX, EpisodeId, Invalid, Pattern, PatternId};
 use crate::platform::environment::{self, Limit};
 
-/// The most markers that a node puts into a sentinel. The rest is left for concurrent erasures.
+/// The most markers that a node puts into a sentinel, besides their hints. The rest is left for
+/// concurrent erasures.
 const MARKERS_MAX: usize = EPISODES_MAX / 4;
+/// The table of hints is built again when more sentinels than this have hints that it does not
+/// have. One of them is being filled, and changes with every deletion.
+const OUTSIDE_TABLE_MAX: usize = 2;
 
 /// The erased episodes of a space.
 ///
 /// Feeds drop them from reports. If an earlier version, or a node that had not heard of the
 /// erasure, writes them anyway, readers of beliefs hide them. The patterns that showed them at the
 /// time of the erasure are exempt from that: see `exemptions.rs`.
-#[derive(Default)]
+///
+/// A value never changes, and shares its unchanged sentinels with the one that it was made from.
+#[derive(Clone, Default)]
 pub struct Erased {
-    sentinels: BTreeMap<PatternId, Sentinel>,
-    exemptions: Exemptions,
+    sentinels: BTreeMap<PatternId, Arc<Sentinel>>,
+    table: Arc<HintTable>,
+    /// The sentinels with episodes that `table` does not cover.
+    outside_table: Vec<(PatternId, Arc<Sentinel>)>,
+    /// Whether any episode is erased, and not deleted.
+    has_erasures: bool,
+    exemptions: Arc<Exemptions>,
     /// Further episodes that are dropped and hidden in the same way. Only an index has them.
     pub(super) unmatched: Unmatched,
 }
 
-#[derive(Default)]
-struct Sentinel {
-    episodes: BTreeSet<Digest>,
-    /// The number of markers that belong to [`Exemptions`].
-    exemptions: usize,
-    deleted: BTreeSet<Digest>,
-    thinned: BTreeSet<Digest>,
-    stripped: BTreeSet<Digest>,
-}
-
-impl Sentinel {
-    fn len(&self) -> usize {
-        self.episodes.len()
-            + self.exemptions
-            + self.deleted.len()
-            + self.thinned.len()
-            + self.stripped.len()
-    }
-}
-
 impl Erased {
-    /// Reads the sentinels in a snapshot of the tombstone space.
-    pub fn read(tombstones: &Snapshot) -> Self {
-        let mut erased = Self::default();
-        for pattern in tombstones
-            .range::<str, _>((Bound::Included(ERASED_PREFIX), Bound::Unbounded))
-            .map(|(_, pattern)| pattern)
-            .take_while(|pattern| pattern.id.as_str().starts_with(ERASED_PREFIX))
-        {
-            let sentinel = erased.sentinels.entry(pattern.id.clone()).or_default();
-            let mut others = Vec::new();
-            for marker in pattern.episodes.iter().filter_map(Marker::parse) {
-                match marker {
-                    Marker::Erased(episode) => sentinel.episodes.extend([episode]),
-                    Marker::Deleted(episode) => sentinel.deleted.extend([episode]),
-                    Marker::Thinned(pattern) => sentinel.thinned.extend([pattern]),
-                    Marker::Stripped(pattern) => sentinel.stripped.extend([pattern]),
-                    _ => others.push(marker),
-                }
+    /// Returns the episodes after these sentinels have changed. `None` stands for a removed one.
+    #[must_use]
+    pub fn updated(&self, changed: Vec<(PatternId, Option<Sentinel>)>) -> Self {
+        let mut new = self.clone();
+        let mut has_other_exemptions = false;
+        for (id, sentinel) in changed {
+            let old = new.sentinels.remove(&id).unwrap_or_default();
+            let sentinel = sentinel.unwrap_or_default();
+            has_other_exemptions |= old.exemptions != sentinel.exemptions;
+            if sentinel.size > 0 {
+                new.sentinels.insert(id, Arc::new(sentinel));
             }
-            sentinel.exemptions = erased.exemptions.read(&pattern.id, others);
         }
-        erased.sentinels.retain(|_, sentinel| sentinel.len() > 0);
-        erased
+        if has_other_exemptions {
+            let mut exemptions = Exemptions::default();
+            for (id, sentinel) in &new.sentinels {
+                exemptions.read(id, &sentinel.exemptions);
+            }
+            new.exemptions = Arc::new(exemptions);
+        }
+
+        new.list_outside_table();
+        let outside = new.outside_table.iter();
+        if outside.filter(|(_, each)| !each.hints.is_empty()).count() > OUTSIDE_TABLE_MAX {
+            new.table = Arc::new(HintTable::new(&new.sentinels));
+            new.list_outside_table();
+        }
+        new
+    }
+
+    fn list_outside_table(&mut self) {
+        self.outside_table.clear();
+        self.has_erasures = false;
+        for (id, sentinel) in &self.sentinels {
+            self.has_erasures |= !sentinel.erased.is_empty();
+            if sentinel.has_episodes() && !self.table.covers(id, sentinel) {
+                self.outside_table.push((id.clone(), sentinel.clone()));
+            }
+        }
+    }
+
+    /// Returns a set with at least the erased and deleted episodes that `earlier` does not have.
+    /// It is usually small, so that episodes which have been tested before are cheap to test again.
+    #[must_use]
+    pub fn since(&self, earlier: &Self) -> Self {
+        let is_same = |id, sentinel| match earlier.sentinels.get(id) {
+            Some(old) => Arc::ptr_eq(old, sentinel),
+            None => false,
+        };
+        let changed = self
+            .sentinels
+            .iter()
+            .filter(|(id, new)| !is_same(*id, *new));
+        if changed.clone().count() > self.outside_table.len() + OUTSIDE_TABLE_MAX {
+            return self.clone();
+        }
+
+        let mut new = Self::default();
+        for (id, sentinel) in changed {
+            let added = match earlier.sentinels.get(id) {
+                Some(old) => Arc::new(sentinel.episodes_since(old)),
+                None => sentinel.clone(),
+            };
+            if added.has_episodes() {
+                new.sentinels.insert(id.clone(), added);
+            }
+        }
+        new.list_outside_table();
+        new
+    }
+
+    /// Whether an episode that is in both sets has the same effect on a pattern in both.
+    pub fn has_rules_of(&self, other: &Self) -> bool {
+        self.unmatched == other.unmatched
+            && (Arc::ptr_eq(&self.exemptions, &other.exemptions)
+                || self.exemptions == other.exemptions)
     }
 
     /// Whether `episode` was deleted: see `deleted.rs`.
     pub fn is_deleted(&self, episode: &str) -> bool {
-        self.has(|sentinel| &sentinel.deleted, episode)
+        self.has_episode(episode, |sentinel, digest| {
+            sentinel.deleted.contains(digest)
+        })
     }
 
-    /// The number of digests of deleted episodes, which only grows.
+    /// The number of digests of deleted episodes.
     pub fn deleted_count(&self) -> usize {
         self.sentinels
             .values()
@@ -95,11 +143,11 @@ impl Erased {
     }
 
     pub(super) fn is_thinned(&self, pattern: &PatternId) -> bool {
-        self.has(|sentinel| &sentinel.thinned, pattern.as_str())
+        self.has_pattern(|sentinel| &sentinel.thinned, pattern)
     }
 
     pub(super) fn is_stripped(&self, pattern: &PatternId) -> bool {
-        self.has(|sentinel| &sentinel.stripped, pattern.as_str())
+        self.has_pattern(|sentinel| &sentinel.stripped, pattern)
     }
 
     /// Whether nothing was erased or deleted.
@@ -107,19 +155,28 @@ impl Erased {
         self.sentinels.is_empty()
     }
 
-    fn has(&self, digests: fn(&Sentinel) -> &BTreeSet<Digest>, id: &str) -> bool {
+    fn has_pattern(&self, digests: fn(&Sentinel) -> &Digests, id: &PatternId) -> bool {
         self.sentinels.iter().any(|(salt, sentinel)| {
-            !digests(sentinel).is_empty() && digests(sentinel).contains(&salted(salt, &id))
+            !digests(sentinel).is_empty() && digests(sentinel).contains(&salted(salt, id))
         })
     }
 
-    /// Whether `episode` was erased.
+    fn has_episode(&self, episode: &str, has: fn(&Sentinel, &Digest) -> bool) -> bool {
+        let hinted = self.table.candidates(episode);
+        let hinted = hinted.filter_map(|id| self.sentinels.get_key_value(id));
+        let others = self.outside_table.iter().map(|(id, each)| (id, each));
+        let mut candidates = hinted.chain(others);
+        candidates.any(|(salt, sentinel)| has(sentinel, &salted(salt, &episode)))
+    }
+
+    /// Whether `episode` was erased or deleted.
     pub fn contains(&self, episode: &impl AsRef<str>) -> bool {
-        if self.sentinels.is_empty() {
-            return false;
-        }
-        self.has(|sentinel| &sentinel.episodes, episode.as_ref())
-            || self.has(|sentinel| &sentinel.episodes, &retraction_of(episode))
+        let has = |sentinel: &Sentinel, digest: &Digest| {
+            sentinel.deleted.contains(digest) || sentinel.erased.contains(digest)
+        };
+        // Only an erasure records a retraction in place of its episode.
+        self.has_episode(episode.as_ref(), has)
+            || self.has_erasures && self.has_episode(&retraction_of(episode), has)
     }
 
     /// Whether engines may not add `episode` to any pattern, because it is erased or unmatched.
@@ -213,7 +270,7 @@ impl Erased {
             markers.push(Unsalted::Id(Marker::Stripped, id.as_str()));
         }
         for id in episodes.iter().filter(|id| !self.contains(id)) {
-            markers.push(Unsalted::Id(Marker::Erased, id.as_str()));
+            markers.push(Unsalted::Erased(id.as_str()));
         }
         updates.extend(self.append(&markers, nonce)?);
         Ok(updates)
@@ -225,22 +282,36 @@ impl Erased {
         markers: &[Unsalted<'_>],
         mut nonce: u64,
     ) -> Result<Vec<Change>, Invalid> {
-        let mut updates = Vec::new();
         let markers_max = environment::lowered(Limit::Sentinel).unwrap_or(MARKERS_MAX);
+        let salts = self.sentinels.values().flat_map(|each| each.hints.keys());
+        let shared = environment::writes_hints().then(|| salts.copied().min().unwrap_or(nonce));
+
+        let mut updates = Vec::new();
         let mut sentinels = self.sentinels.iter().rev();
-        let mut markers = markers.iter();
-        while markers.len() > 0 {
+        let mut markers = markers.iter().peekable();
+        while markers.peek().is_some() {
             nonce = nonce.wrapping_add(1);
-            let (salt, used) = match sentinels.next() {
-                Some((salt, sentinel)) => (salt.clone(), sentinel.len()),
+            let (salt, mut size) = match sentinels.next() {
+                Some((salt, sentinel)) => (salt.clone(), sentinel.size),
                 None => (
                     PatternId::new(&format!("{ERASED_PREFIX}{}", nonce_text(nonce)))?,
                     0,
                 ),
             };
-            let fitting = markers.by_ref().take(markers_max.saturating_sub(used));
-            let fitting = fitting.map(|marker| marker.with_salt(&salt));
-            updates.extend(cite(&salt, to_episodes(fitting)));
+
+            // The markers of one episode go into one event, so no node has only some of them.
+            let mut event = BTreeSet::new();
+            while let Some(next) = markers.next_if(|next| size + next.size() <= markers_max) {
+                size += next.size();
+                let salted = next.with_salt(&salt, shared);
+                if event.len() + salted.len() > UPDATE_SIZE {
+                    updates.push(Change::Cite(salt.clone(), std::mem::take(&mut event)));
+                }
+                event.extend(to_episodes(salted));
+            }
+            if !event.is_empty() {
+                updates.push(Change::Cite(salt, event));
+            }
         }
         Ok(updates)
     }
@@ -267,4 +338,106 @@ fn is_among(episode: &EpisodeId, episodes: &BTreeSet<EpisodeId>) -> bool {
     let has_retractions = episodes.first().is_some_and(is_marker);
     episodes.contains(episode)
         || has_retractions && episodes.contains(retraction_of(episode).as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use fastrand::Rng;
+
+    use super::*;
+    use crate::model::{Observation, ReplicaId};
+
+    const EPISODES: usize = 60;
+
+    /// The sentinels that all nodes have written, and what one node has decoded of them.
+    #[derive(Default)]
+    struct Sentinels {
+        stored: BTreeMap<PatternId, BTreeSet<EpisodeId>>,
+        decoded: Erased,
+    }
+
+    impl Sentinels {
+        /// Applies `updates`. An earlier version would have written no hints.
+        fn apply(&mut self, updates: Vec<Change>, has_hints: bool) {
+            let mut changed = Vec::new();
+            for update in updates {
+                let Change::Cite(id, mut markers) = update else {
+                    panic!("a sentinel only grows");
+                };
+                markers.retain(|each| {
+                    has_hints || !matches!(Marker::parse(each), Some(Marker::Hint(_)))
+                });
+                let stored = self.stored.entry(id.clone()).or_default();
+                stored.extend(markers);
+                let observation = Observation {
+                    pattern: id.clone(),
+                    episodes: stored.clone(),
+                    description: None,
+                    opinion: None,
+                    weight: None,
+                    at: None,
+                };
+                let pattern = Pattern::from_observation(observation, ReplicaId(1), 0);
+                changed.push((id, Some(Sentinel::read(&pattern))));
+            }
+            self.decoded = self.decoded.updated(changed);
+        }
+    }
+
+    #[test]
+    fn every_erased_and_deleted_episode_is_found_with_or_without_hints() {
+        let ids: Vec<_> = (0..EPISODES).map(|number| format!("e{number}")).collect();
+        for seed in 0..50 {
+            let mut random = Rng::with_seed(seed);
+            let mut sentinels = Sentinels::default();
+            let mut states = vec![Erased::default()];
+            let [mut erased, mut deleted] = [BTreeSet::new(), BTreeSet::new()];
+            for _ in 0..20 {
+                let id = ids[random.usize(..EPISODES)].as_str();
+                erased.insert(id);
+                let marker = if random.bool() {
+                    deleted.insert(id);
+                    Unsalted::Deleted(id)
+                } else {
+                    Unsalted::Erased(id)
+                };
+                // The writer is behind, and may have seen no sentinel at all.
+                let writer = &states[random.usize(..states.len()) * random.usize(..2)];
+                let updates = writer.append(&[marker], random.u64(..)).unwrap();
+                sentinels.apply(updates, random.usize(..5) > 0);
+
+                let (old, new) = (&states[random.usize(..states.len())], &sentinels.decoded);
+                let added = new.since(old);
+                for id in &ids {
+                    assert_eq!(new.contains(id), erased.contains(id.as_str()));
+                    assert_eq!(new.is_deleted(id), deleted.contains(id.as_str()));
+                    assert_eq!(new.contains(id), old.contains(id) || added.contains(id));
+                    assert_eq!(
+                        new.is_deleted(id),
+                        old.is_deleted(id) || added.is_deleted(id)
+                    );
+                }
+                states.push(new.clone());
+            }
+        }
+    }
+
+    #[test]
+    fn later_sentinels_share_the_salt_of_hints_so_that_a_lookup_tests_few() {
+        const SENTINELS: usize = 5;
+        let numbers = 0..SENTINELS * MARKERS_MAX / 2;
+        let ids: Vec<_> = numbers.map(|number| format!("e{number}")).collect();
+        let mut sentinels = Sentinels::default();
+        for (ids, nonce) in ids.chunks(MARKERS_MAX / 2).zip((0..).step_by(100)) {
+            let markers: Vec<_> = ids.iter().map(|id| Unsalted::Deleted(id)).collect();
+            sentinels.apply(sentinels.decoded.append(&markers, nonce).unwrap(), true);
+        }
+
+        let erased = &sentinels.decoded;
+        let salts = erased.sentinels.values().flat_map(|each| each.hints.keys());
+        assert_eq!(salts.collect::<Vec<_>>(), [&0; SENTINELS]);
+        assert!(erased.outside_table.len() <= OUTSIDE_TABLE_MAX);
+        assert_eq!(erased.table.candidates("e7").count(), 1);
+        assert_eq!(erased.table.candidates("other").count(), 0);
+    }
 }

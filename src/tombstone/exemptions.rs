@@ -14,10 +14,10 @@ use super::marker::{Marker, Unsalted, salted, to_episodes};
 use crate::model::{Change, Digest, EpisodeId, PatternId};
 
 /// The markers about exemptions, by the id of their sentinel, which is their salt.
-#[derive(Default)]
+#[derive(Default, PartialEq)]
 pub(super) struct Exemptions(BTreeMap<PatternId, Markers>);
 
-#[derive(Default)]
+#[derive(Default, PartialEq)]
 struct Markers {
     exempt: BTreeSet<Digest>,
     narrowed: BTreeSet<Digest>,
@@ -53,11 +53,10 @@ impl Exemption<'_> {
 }
 
 impl Exemptions {
-    /// Reads the markers of the sentinel `salt`, and returns how many are about exemptions.
-    pub fn read(&mut self, salt: &PatternId, all: Vec<Marker<'_>>) -> usize {
-        let markers = self.0.entry(salt.clone()).or_default();
-        let mut count = 0;
-        for marker in all {
+    /// Reads the markers of the sentinel `salt`.
+    pub fn read(&mut self, salt: &PatternId, all: &[EpisodeId]) {
+        for marker in all.iter().filter_map(Marker::parse) {
+            let markers = self.0.entry(salt.clone()).or_default();
             match marker {
                 Marker::Exempt(pattern) => markers.exempt.insert(pattern),
                 Marker::Narrowed(pattern) => markers.narrowed.insert(pattern),
@@ -69,9 +68,7 @@ impl Exemptions {
                     .insert(episode),
                 _ => continue,
             };
-            count += 1;
         }
-        count
     }
 
     /// Returns the exemption of a pattern, which is empty for most.

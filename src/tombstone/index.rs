@@ -14,6 +14,7 @@ use super::content::real_embedding;
 use super::erased::Erased;
 use super::marker::{BY_MEANING, ERASED_PREFIX, Marker, id_digest};
 use super::record::Tombstone;
+use super::sentinel::{Sentinel, holds_digests};
 use super::threshold::Threshold;
 use super::unmatched::Unmatched;
 use crate::model::similarity::{Neighbor, cosine_to_dot, quantize, similarity};
@@ -21,6 +22,32 @@ use crate::model::{self, Change, Digest, EpisodeId, Part, Pattern, PatternId, Sn
 
 /// An upper bound on the error that quantizing an embedding to bytes adds to a similarity.
 const QUANTIZATION_ERROR: i32 = 1 << 20;
+
+/// The content of a tombstone space.
+#[derive(Clone, Default)]
+pub struct Tombstones {
+    /// All patterns but those that [hold digests](holds_digests).
+    pub patterns: Snapshot,
+    /// The content of those, read no earlier than `patterns`.
+    pub erased: Arc<Erased>,
+}
+
+impl From<Snapshot> for Tombstones {
+    /// Decodes a snapshot that still has its sentinels.
+    fn from(mut patterns: Snapshot) -> Self {
+        let mut sentinels = Vec::new();
+        Arc::make_mut(&mut patterns).retain(|id, pattern| {
+            if holds_digests(id) {
+                sentinels.push((id.clone(), Some(Sentinel::read(pattern))));
+            }
+            !holds_digests(id)
+        });
+        Self {
+            patterns,
+            erased: Arc::new(Erased::default().updated(sentinels)),
+        }
+    }
+}
 
 /// The tombstones of one space.
 #[derive(Default)]
@@ -33,6 +60,8 @@ pub struct TombstoneIndex {
     by_retracted: Postings<Digest>,
     /// The active tombstones that were removed forever.
     forever: Vec<usize>,
+    /// The erased episodes as they were read, without the unmatched ones.
+    sentinels: Arc<Erased>,
     erased: Arc<Erased>,
     /// Updates that are applied to the index, but have not been written yet.
     pub(super) pending_updates: Vec<Change>,
@@ -63,17 +92,23 @@ pub struct Entry {
 
 impl TombstoneIndex {
     /// Indexes a snapshot of the tombstone space, which may not exist.
-    pub fn new(snapshot: Option<Snapshot>) -> Self {
+    pub fn new(tombstones: Option<Tombstones>) -> Self {
         let mut index = Self::default();
-        index.rebuild(snapshot);
+        index.rebuild(tombstones);
         index
     }
 
     /// Rebuilds the index from a snapshot of the tombstone space, and returns the ids of the
     /// tombstones that have changed. Only those are decoded.
-    pub fn rebuild(&mut self, snapshot: Option<Snapshot>) -> BTreeSet<PatternId> {
+    pub fn rebuild(&mut self, tombstones: Option<Tombstones>) -> BTreeSet<PatternId> {
         let mut changed = BTreeSet::new();
-        if snapshot.as_ref().map(Arc::as_ptr) == self.snapshot.as_ref().map(Arc::as_ptr) {
+        let (snapshot, sentinels) = tombstones.map(|all| (all.patterns, all.erased)).unzip();
+        let has_new_sentinels = match &sentinels {
+            Some(sentinels) => !Arc::ptr_eq(sentinels, &self.sentinels),
+            None => !self.sentinels.is_empty(),
+        };
+        let is_same = snapshot.as_ref().map(Arc::as_ptr) == self.snapshot.as_ref().map(Arc::as_ptr);
+        if is_same && !has_new_sentinels {
             return changed;
         }
 
@@ -113,11 +148,13 @@ impl TombstoneIndex {
             .positions(|entry| is_forever(&entry.record))
             .collect();
         let unmatched = Unmatched::new(self.all.iter().map(|entry| &entry.record));
-        let has_new_sentinels = changed
-            .iter()
-            .any(|id| id.as_str().starts_with(ERASED_PREFIX));
+        if has_new_sentinels {
+            self.sentinels = sentinels.unwrap_or_default();
+            // The header stands for them.
+            changed.extend(PatternId::new(ERASED_PREFIX));
+        }
         if has_new_sentinels || unmatched != self.erased.unmatched {
-            let mut erased = snapshot.as_ref().map(Erased::read).unwrap_or_default();
+            let mut erased = Erased::clone(&self.sentinels);
             erased.unmatched = unmatched;
             self.erased = Arc::new(erased);
         }

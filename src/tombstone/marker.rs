@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use super::hints::Hint;
 use crate::model::codec::{digest, with_encoding};
 use crate::model::{Digest, EpisodeId, Invalid, PatternId, SpaceName};
 
@@ -107,6 +108,8 @@ pub enum Marker<'a> {
     Ended(Digest),
     /// The salted digest of an episode that no pattern may cite. [`Marker::Erased`] accompanies it.
     Deleted(Digest),
+    /// Where to find an erased or deleted episode: see `hints.rs`.
+    Hint(Hint),
     /// The salted digest of a pattern from which a deleted episode was retracted.
     Thinned(Digest),
     /// The salted digest of a pattern whose embedding was erased.
@@ -156,8 +159,12 @@ pub enum Marker<'a> {
     Unknown(&'a str),
 }
 
-/// A marker whose sentinel, and thus whose salt, has yet to be chosen.
+/// Markers whose sentinel, and thus whose salt, has yet to be chosen. They go into one sentinel.
 pub enum Unsalted<'a> {
+    /// [`Marker::Erased`] for this episode, and its hint.
+    Erased(&'a str),
+    /// Like `Erased`, with [`Marker::Deleted`].
+    Deleted(&'a str),
     /// A kind of marker, and the id whose salted digest it holds.
     Id(fn(Digest) -> Marker<'static>, &'a str),
     /// [`Marker::Shared`], with the name of the generation.
@@ -167,14 +174,28 @@ pub enum Unsalted<'a> {
 }
 
 impl Unsalted<'_> {
-    /// Returns the marker for the sentinel with the id `salt`.
-    pub fn with_salt(&self, salt: &PatternId) -> Marker<'static> {
+    /// How many markers count toward a full sentinel. Hints do not, so that earlier versions agree.
+    pub fn size(&self) -> usize {
+        1 + usize::from(matches!(self, Self::Deleted(_)))
+    }
+
+    /// Returns the markers for the sentinel with the id `salt`, and a hint if there is a `shared`
+    /// salt for it.
+    pub fn with_salt(&self, salt: &PatternId, shared: Option<u64>) -> Vec<Marker<'static>> {
         match self {
-            Self::Id(kind, id) => kind(salted(salt, id)),
-            Self::Shared(name, episode) => {
-                Marker::Shared(salted(salt, name), salted(salt, episode))
+            Self::Erased(episode) | Self::Deleted(episode) => {
+                let digest = salted(salt, episode);
+                let mut markers = vec![Marker::Erased(digest)];
+                markers.extend(matches!(self, Self::Deleted(_)).then_some(Marker::Deleted(digest)));
+                markers
+                    .extend(shared.map(|shared| Marker::Hint(Hint::new(shared, episode, &digest))));
+                markers
             }
-            Self::Ended(name) => Marker::Ended(salted(salt, name)),
+            Self::Id(kind, id) => vec![kind(salted(salt, id))],
+            Self::Shared(name, episode) => {
+                vec![Marker::Shared(salted(salt, name), salted(salt, episode))]
+            }
+            Self::Ended(name) => vec![Marker::Ended(salted(salt, name))],
         }
     }
 }
@@ -223,6 +244,7 @@ impl<'a> Marker<'a> {
             }
             ("ended", _) => Self::Ended(value.parse().ok()?),
             ("deleted", _) => Self::Deleted(value.parse().ok()?),
+            ("hint", _) => Self::Hint(Hint::parse(value)?),
             ("thinned", _) => Self::Thinned(value.parse().ok()?),
             ("stripped", _) => Self::Stripped(value.parse().ok()?),
             ("cleared", _) => Self::SpaceErasedAt(value.parse().ok()?),
@@ -303,6 +325,7 @@ impl fmt::Display for Marker<'_> {
             Self::Shared(generation, episode) => write!(f, "shared-{generation}-{episode}"),
             Self::Ended(generation) => write!(f, "ended-{generation}"),
             Self::Deleted(episode) => write!(f, "deleted-{episode}"),
+            Self::Hint(hint) => write!(f, "hint-{hint}"),
             Self::Thinned(pattern) => write!(f, "thinned-{pattern}"),
             Self::Stripped(pattern) => write!(f, "stripped-{pattern}"),
             Self::HasDeletions => write!(f, "deletions"),
@@ -367,6 +390,11 @@ mod tests {
             round: 3,
             episode: id,
         };
+        let hint = Hint {
+            salt: 1,
+            hash: 2,
+            target: 3,
+        };
         let threshold = Marker::Threshold {
             cosine: "0.9",
             nonce: "0f",
@@ -383,6 +411,10 @@ mod tests {
             (Marker::Shared(id, id), "shared-ID-ID"),
             (Marker::Ended(id), "ended-ID"),
             (Marker::Deleted(id), "deleted-ID"),
+            (
+                Marker::Hint(hint),
+                "hint-0000000000000001-00000002-0000000000000003",
+            ),
             (Marker::Thinned(id), "thinned-ID"),
             (Marker::Stripped(id), "stripped-ID"),
             (Marker::HasDeletions, "deletions"),

@@ -124,6 +124,7 @@ impl Tombstone {
                 | Marker::Shared(..)
                 | Marker::Ended(_)
                 | Marker::Deleted(_)
+                | Marker::Hint(_)
                 | Marker::Thinned(_)
                 | Marker::Stripped(_)
                 | Marker::HasDeletions

@@ -8,7 +8,8 @@ use super::marker::{ERASED_PREFIX, Marker, id_digest, salted};
 use super::verdict::Candidate;
 use super::{BY_MEANING, Overrides, Related, TombstoneIndex, Verdict};
 use crate::model::{
-    Embedding, EpisodeId, NewDescription, Observation, Pattern, PatternId, Quote, ReplicaId, Text,
+    Embedding, EpisodeId, NewDescription, Observation, Pattern, PatternId, Quote, ReplicaId,
+    Snapshot, Text,
 };
 
 const RAIN: [f32; 2] = [1.0, 0.0];
@@ -72,7 +73,8 @@ fn by_meaning() -> Pattern {
 
 fn index(tombstones: &[Pattern]) -> TombstoneIndex {
     let entry = |tombstone: &Pattern| (tombstone.id.clone(), Arc::new(tombstone.clone()));
-    TombstoneIndex::new(Some(Arc::new(tombstones.iter().map(entry).collect())))
+    let snapshot: Snapshot = Arc::new(tombstones.iter().map(entry).collect());
+    TombstoneIndex::new(Some(snapshot.into()))
 }
 
 fn related(index: &TombstoneIndex, patterns: &[Pattern]) -> Related {

@@ -13,7 +13,7 @@ use crate::model::{Digest, PatternId};
 
 /// The episodes that engines may not add to any pattern, because the meaning of the pattern that
 /// has lost them is unknown.
-#[derive(Default, PartialEq)]
+#[derive(Clone, Default, PartialEq)]
 pub(super) struct Unmatched {
     episodes: BTreeSet<Digest>,
     /// The other patterns that already cited them: see `Marker::Citation`.

@@ -54,7 +54,7 @@ impl<'a> Restorable<'a> {
             let mut patterns = dump.snapshot(spool)?;
             let tombstones = tombstones.snapshot(spool)?;
             let mut cache = BeliefCache::new(&patterns, Threshold::of_space(Some(&tombstones)));
-            cache.update(&mut patterns, Some(tombstones));
+            cache.update(&mut patterns, Some(tombstones.into()));
             beliefs = Some((patterns, cache));
         }
 

@@ -10,6 +10,7 @@
 //! the history of every pattern. Readers check for expiry themselves, so what they return does not
 //! depend on when a sweep ran.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ use super::thread::index_source::IndexSource;
 use super::thread::job::OWN_COMMIT;
 use crate::model::{Key, SpaceName};
 use crate::replica::{Storage, erasure};
-use crate::tombstone::expire;
+use crate::tombstone::{expire, holds_digests};
 
 /// Delay before the first sweep. Most commands exit sooner, and so do not pay for one.
 const FIRST_SWEEP: Duration = Duration::from_secs(2);
@@ -135,8 +136,11 @@ impl WriterThread {
                 continue;
             }
             let tombstones = self.replica(space)?;
-            // The index row is enough. Texts and embeddings would be read from the log.
+            // The index row is enough. Texts and embeddings would be read from the log. A sentinel
+            // of erased episodes has no text, and many markers.
             if !tombstones.lost().contains_key(key)
+                && let Some(head) = tombstones.storage().excerpt(key, &BTreeSet::new())?
+                && !holds_digests(&head.pattern)
                 && let Some(stored) = tombstones.storage().pattern(key)?
                 && let Some(plan) = expire(&stored.entries, time)
             {

@@ -24,6 +24,7 @@ use crate::model::{
 use crate::platform::environment::{self, Limit};
 use crate::replica::{self, Excerpt, State, Storage};
 use crate::storage::{Detail, Reader, SpaceReplica, lock};
+use crate::tombstone::holds_digests;
 
 /// Approximate size of a page of patterns or states, in bytes.
 const PAGE_BYTES: usize = 1024 * 1024;
@@ -292,6 +293,24 @@ impl Writer {
         let (patterns, next_key) =
             self.read_page(space, from, detail, estimated_size, read_pattern)?;
         Ok((patterns.into_iter().flatten().collect(), next_key))
+    }
+
+    /// Reads all patterns of a tombstone space, without the many markers of those that hold digests.
+    pub fn tombstones(&self, space: &SpaceName) -> Result<Vec<Pattern>> {
+        let mut tombstones = Vec::new();
+        let mut next = Some(Key::default());
+        while let Some(from) = next {
+            let page;
+            (page, next) = self.page_with(space, from, Detail::FewEpisodes)?;
+            for pattern in page {
+                if pattern.is_whole() || holds_digests(&pattern.id) {
+                    tombstones.push(pattern);
+                } else {
+                    tombstones.extend(self.get_readable(space, &pattern.id)?);
+                }
+            }
+        }
+        Ok(tombstones)
     }
 
     pub fn ids(&self, space: &SpaceName, from: Key) -> Result<Page<PatternId>> {

@@ -66,12 +66,17 @@ impl Environment for SharedMachine {
             Limit::PackedChunk => 2,
             Limit::CopiedIndex => 300,
             Limit::Page | Limit::Sentinel => 3,
+            Limit::Replay => 2_000,
         };
         Some(smallest * self.0.lock().unwrap().scale)
     }
 
     fn free_space(&self) -> Option<u64> {
         Some(self.0.lock().unwrap().free? as u64)
+    }
+
+    fn writes_hints(&self) -> bool {
+        self.0.lock().unwrap().random.percent(85)
     }
 
     fn allows_upkeep(&self) -> bool {

@@ -250,6 +250,34 @@ fn an_erasure_reaches_a_node_that_is_online_or_returns_later() {
 /// More spaces than a node has topics for.
 const TENANTS: usize = 300;
 
+#[test]
+#[ignore = "needs an earlier version"]
+fn each_version_honors_the_episodes_that_the_other_has_deleted() {
+    in_both_orders(|first, second| {
+        first.ok("cite habit kept a0 a1 a2 a3");
+        let _served = connect(first, second);
+        assert_in_sync(first, second);
+
+        // The server performs each deletion. Together they fill several sentinels.
+        let mut left = vec!["a0", "a1", "a2", "a3", "kept"];
+        for (round, node) in [first, second, first, second].into_iter().enumerate() {
+            let unknown = (0..10_000).map(|number| format!("b{round}-{number}"));
+            let episodes = unknown.chain([left.remove(0).to_owned()]);
+            let store = Store::options().attached().open(&node.store).unwrap();
+            let maintenance = store.maintenance();
+            assert!(maintenance.retract_episodes("default", episodes).unwrap());
+            assert_in_sync(first, second);
+
+            for node in [first, second] {
+                node.ok(&format!("cite habit a0 a{round} b0-0 b{round}-9999"));
+                let pattern = json(&node.ok("--json get habit"));
+                assert_eq!(pattern["episodes"], serde_json::json!(left));
+            }
+        }
+        assert_in_sync(first, second);
+    });
+}
+
 fn tenant(number: usize) -> String {
     format!("tenant-{:03}", number % TENANTS)
 }

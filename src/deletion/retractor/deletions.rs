@@ -1,7 +1,7 @@
 //! Finds the deleted episodes in one space, and retracts them.
 //!
 //! A changed pattern is checked once. Deletions from other nodes arrive as salted digests, so all
-//! patterns are checked again after those, and once in each process.
+//! patterns are tested against those. Each process checks all patterns once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use super::sentinels::{Sentinels, changed};
 use crate::deletion::continuations::find_continuations;
 use crate::model::{Change, EpisodeId, Pattern, PatternId, Quote, SpaceName};
 use crate::search::Search;
-use crate::tombstone::{Erased, space_of};
+use crate::storage::Detail;
+use crate::tombstone::{Erased, is_sentinel, space_of};
 use crate::writer::{Cursor, Result, Writer, random};
 
 pub struct Deletions {
@@ -18,11 +19,15 @@ pub struct Deletions {
     sentinels: Arc<Sentinels>,
     erased: Arc<Erased>,
     cursor: Option<Cursor>,
-    /// The [`Erased::deleted_count`] for which all patterns have been checked or queued.
-    covered_count: usize,
+    /// The deletions for which all patterns have been checked or queued.
+    covered: Arc<Erased>,
+    /// The number of this node's later deletions, whose patterns were queued by a lookup.
+    looked_up: usize,
     queued: BTreeSet<PatternId>,
     /// The patterns with a quote or without episodes, which a lookup by episode does not find.
     unindexed: BTreeSet<PatternId>,
+    /// Whether those need another check, for which their episodes are not needed.
+    has_stale_unindexed: bool,
 }
 
 impl Deletions {
@@ -32,9 +37,11 @@ impl Deletions {
             sentinels,
             erased: Arc::default(),
             cursor: None,
-            covered_count: 0,
+            covered: Arc::default(),
+            looked_up: 0,
             queued: BTreeSet::new(),
             unindexed: BTreeSet::new(),
+            has_stale_unindexed: false,
         }
     }
 
@@ -52,7 +59,7 @@ impl Deletions {
         }
 
         self.update_sentinels(self.erased.delete(&episodes, random()?)?, writer)?;
-        self.covered_count += episodes.len();
+        self.looked_up += episodes.len();
         self.retract(writer)
     }
 
@@ -60,7 +67,7 @@ impl Deletions {
     pub fn retract(&mut self, writer: &Writer) -> Result<()> {
         // Retracting a pattern's last episode takes a second round, which removes the rest.
         if self.check_changes(writer)? {
-            self.queued.append(&mut self.unindexed);
+            self.has_stale_unindexed = true;
             self.check_changes(writer)?;
         }
         Ok(())
@@ -69,39 +76,51 @@ impl Deletions {
     /// Returns whether any episode or quote was retracted.
     fn check_changes(&mut self, writer: &Writer) -> Result<bool> {
         self.read_sentinels(writer)?;
-        let count = self.erased.deleted_count();
-        let checked_until = self.cursor.filter(|_| count == self.covered_count);
-        let mut cursor = checked_until;
+        let is_tombstone = self.space == self.sentinels.space;
+        if self.cursor.is_some() && !Arc::ptr_eq(&self.erased, &self.covered) {
+            self.queue_for_new_deletions(writer)?;
+        }
+
+        let mut cursor = self.cursor;
         let mut changed = changed(writer, &self.space, &mut cursor)?;
+        changed.retain(|id| !(is_tombstone && is_sentinel(id)));
         // Of a large pattern that has only grown, the new episodes are all that needs a check.
-        for (id, growth) in writer.growth(&self.space, &changed, checked_until) {
-            if self.space != self.sentinels.space && !self.erased.has_deleted_any(&growth.added) {
+        for (id, growth) in writer.growth(&self.space, &changed, self.cursor) {
+            if !is_tombstone && !self.erased.has_deleted_any(&growth.added) {
                 changed.remove(&id);
             }
         }
         self.queued.extend(changed);
         self.cursor = cursor;
-        self.covered_count = count;
-        if self.queued.is_empty() {
-            return Ok(false);
-        }
+        self.covered = self.erased.clone();
+        self.looked_up = 0;
 
+        let mut ids = self.queued.clone();
+        if self.has_stale_unindexed {
+            ids.extend(self.unindexed.iter().cloned());
+        }
         let is_main = self.sentinels.space == space_of(&self.space);
         let mut retractions = Vec::new();
-        for id in &self.queued {
-            self.unindexed.remove(id);
-            let Some(pattern) = writer.get_readable(&self.space, id)? else {
+        for id in &ids {
+            let detail = if self.queued.contains(id) {
+                Detail::Episodes
+            } else {
+                Detail::FewEpisodes
+            };
+            let Some(pattern) = writer.get_readable_with(&self.space, id, detail)? else {
+                self.unindexed.remove(id);
                 continue;
             };
             let has_quote = pattern.texts().any(|text| Quote::parse(text).is_some());
             if has_quote || (pattern.episodes.is_empty() && !pattern.sources.has_manual_writes) {
                 self.unindexed.insert(id.clone());
+            } else {
+                self.unindexed.remove(id);
             }
 
             if is_main && must_disappear(&pattern, &self.erased, &self.space, writer)? {
                 writer.undo_if_without_episodes(self.space.clone(), id.clone())?;
             }
-            let is_tombstone = self.space == self.sentinels.space;
             let found =
                 self.erased
                     .retraction(id, &pattern.episodes, pattern.texts(), is_tombstone);
@@ -117,14 +136,33 @@ impl Deletions {
             writer.retract(self.space.clone(), id, found)?;
         }
         self.queued.clear();
+        self.has_stale_unindexed = false;
         Ok(has_retracted)
+    }
+
+    /// Queues the patterns that have an episode which another node has deleted since the last check.
+    fn queue_for_new_deletions(&mut self, writer: &Writer) -> Result<()> {
+        let new = self.erased.since(&self.covered);
+        if new.deleted_count() == self.looked_up {
+            return Ok(());
+        }
+        let is_tombstone = self.space == self.sentinels.space;
+        for id in writer.all_ids(&self.space)? {
+            if !(is_tombstone && is_sentinel(&id))
+                && let Some(pattern) = writer.get_readable(&self.space, &id)?
+                && new.needs_redaction(&pattern, is_tombstone)
+            {
+                self.queued.insert(id);
+            }
+        }
+        Ok(())
     }
 
     fn read_sentinels(&mut self, writer: &Writer) -> Result<()> {
         let erased = self.sentinels.erased(writer)?;
         if !Arc::ptr_eq(&erased, &self.erased) {
             self.erased = erased;
-            self.queued.append(&mut self.unindexed);
+            self.has_stale_unindexed = true;
         }
         Ok(())
     }

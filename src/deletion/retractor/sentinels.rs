@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::model::{PatternId, Snapshot, SpaceName};
+use crate::model::{PatternId, SpaceName};
 use crate::replica::Position;
-use crate::tombstone::{Erased, ErasedHeader};
+use crate::tombstone::{Erased, ErasedHeader, Sentinel, holds_digests};
 use crate::writer::{Changes, Cursor, Result, Writer, lock};
 
 pub struct Sentinels {
@@ -23,9 +23,8 @@ struct Loaded {
     /// The ends of the space and of its local writes when `header` was read.
     read_at: Option<(Position, Position)>,
     header: ErasedHeader,
-    /// `patterns` and `erased` reflect all changes before this cursor.
+    /// `erased` reflects all changes before this cursor.
     cursor: Option<Cursor>,
-    patterns: Snapshot,
     erased: Arc<Erased>,
 }
 
@@ -43,10 +42,7 @@ impl Sentinels {
         let Some(view) = writer.space(&self.space) else {
             return Ok(ErasedHeader::default());
         };
-        if loaded.number != view.number {
-            *loaded = Loaded::default();
-            loaded.number = view.number;
-        }
+        loaded.reset_unless_of(view.number);
 
         let ends = Some((view.end, view.written_until));
         if loaded.read_at != ends {
@@ -69,23 +65,33 @@ impl Sentinels {
     /// Loads the erased and deleted episodes. Returns the same `Arc` until a sentinel changes.
     pub fn erased(&self, writer: &Writer) -> Result<Arc<Erased>> {
         let mut loaded = lock(&self.loaded);
+        loaded.reset_unless_of(writer.existing(&self.space)?.number);
         loaded.read_changes(writer, &self.space)?;
         Ok(loaded.erased.clone())
     }
 }
 
 impl Loaded {
+    fn reset_unless_of(&mut self, number: u16) {
+        if self.number != number {
+            *self = Self::default();
+            self.number = number;
+        }
+    }
+
     fn read_changes(&mut self, writer: &Writer, space: &SpaceName) -> Result<()> {
         let mut cursor = self.cursor;
         let mut ids = changed(writer, space, &mut cursor)?;
-        ids.retain(|id| id.as_str().starts_with(ErasedHeader::ID));
-        if !ids.is_empty() {
-            for id in ids {
-                if let Some(sentinel) = writer.get_readable(space, &id)? {
-                    Arc::make_mut(&mut self.patterns).insert(id, sentinel.into());
-                }
+        ids.retain(holds_digests);
+        let mut sentinels = Vec::new();
+        for id in ids {
+            // A sentinel that has become unreadable keeps its effect.
+            if let Some(pattern) = writer.get_readable(space, &id)? {
+                sentinels.push((id, Some(Sentinel::read(&pattern))));
             }
-            self.erased = Erased::read(&self.patterns).into();
+        }
+        if !sentinels.is_empty() {
+            self.erased = self.erased.updated(sentinels).into();
         }
         self.cursor = cursor;
         Ok(())

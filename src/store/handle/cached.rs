@@ -1,10 +1,11 @@
 //! A handle's in-memory state for reading beliefs: views of spaces, and the state of feeds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use crate::beliefs::BeliefCache;
-use crate::model::{Snapshot, SpaceName};
+use crate::model::{PatternId, Snapshot, SpaceName};
+use crate::tombstone::Erased;
 use crate::writer::Cursor;
 
 /// The cached view of each space, empty until the first snapshot.
@@ -18,8 +19,14 @@ pub struct View {
     pub patterns: Snapshot,
     /// Whether an application has asked for whole patterns. Otherwise, large ones may be packed.
     pub is_whole: bool,
-    /// The number of deleted episodes for which `patterns` has been redacted.
-    pub deleted_count: usize,
+    /// The deleted episodes for which `patterns` has been redacted.
+    pub deleted: Option<Arc<Erased>>,
+    /// The sentinels of erased episodes, which `patterns` leaves out.
+    pub sentinels: BTreeSet<PatternId>,
+    /// Their content, if another process has the store open. Otherwise the retractor has it.
+    pub erased: Arc<Erased>,
+    /// Whether this process had the store open when `patterns` was loaded.
+    pub is_local: bool,
     /// The beliefs derived from `patterns`, built on first use.
     pub belief_cache: Option<BeliefCache>,
 }

@@ -1,0 +1,117 @@
+//! [`Sentinel`]: the decoded digests of one sentinel of erased episodes.
+
+use std::collections::BTreeMap;
+
+use super::hints::{Hint, prefix};
+use super::marker::{ERASED_PREFIX, Marker};
+use crate::model::{Digest, EpisodeId, Pattern, PatternId};
+
+/// Whether a pattern of a tombstone space is a sentinel of erased episodes, other than the header.
+/// Its markers are many, so they are kept in memory only as a [`Sentinel`].
+pub fn holds_digests(id: &PatternId) -> bool {
+    id.as_str().len() > ERASED_PREFIX.len() && id.as_str().starts_with(ERASED_PREFIX)
+}
+
+/// Digests in ascending order, which take no memory besides their own.
+#[derive(Default)]
+pub(super) struct Digests(Box<[Digest]>);
+
+impl FromIterator<Digest> for Digests {
+    fn from_iter<I: IntoIterator<Item = Digest>>(digests: I) -> Self {
+        let mut digests = Vec::from_iter(digests);
+        digests.sort_unstable();
+        Self(digests.into())
+    }
+}
+
+impl Digests {
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn contains(&self, digest: &Digest) -> bool {
+        self.0.binary_search(digest).is_ok()
+    }
+
+    fn without(&self, other: &Self) -> Self {
+        let digests = self.0.iter().copied();
+        Self(digests.filter(|digest| !other.contains(digest)).collect())
+    }
+}
+
+/// The markers of one sentinel. Its id is the salt of their digests.
+#[derive(Default)]
+pub struct Sentinel {
+    /// The episodes that are erased, and not deleted.
+    pub(super) erased: Digests,
+    pub(super) deleted: Digests,
+    pub(super) thinned: Digests,
+    pub(super) stripped: Digests,
+    /// The markers that belong to the exemptions.
+    pub(super) exemptions: Vec<EpisodeId>,
+    /// The hints of the episodes, by their salt. Empty unless every episode has one.
+    pub(super) hints: BTreeMap<u64, Vec<u32>>,
+    /// The number of markers that earlier versions know, and count toward a full sentinel.
+    pub(super) size: usize,
+}
+
+impl Sentinel {
+    /// Decodes a pattern that [holds digests](holds_digests).
+    pub fn read(pattern: &Pattern) -> Self {
+        let [mut erased, mut deleted, mut thinned, mut stripped] = [const { Vec::new() }; 4];
+        let mut exemptions = Vec::new();
+        let mut hints = BTreeMap::<u64, Vec<u32>>::new();
+        let mut hinted = Vec::new();
+        for episode in &pattern.episodes {
+            match Marker::parse(episode) {
+                Some(Marker::Erased(digest)) => erased.push(digest),
+                Some(Marker::Deleted(digest)) => deleted.push(digest),
+                Some(Marker::Thinned(digest)) => thinned.push(digest),
+                Some(Marker::Stripped(digest)) => stripped.push(digest),
+                Some(Marker::Hint(Hint { salt, hash, target })) => {
+                    hints.entry(salt).or_default().push(hash);
+                    hinted.push(target);
+                }
+                Some(
+                    Marker::Exempt(_) | Marker::Narrowed(_) | Marker::Shared(..) | Marker::Ended(_),
+                ) => exemptions.push(episode.clone()),
+                _ => {}
+            }
+        }
+
+        // Equal counts would prove nothing, because concurrent nodes can each hint at one episode.
+        hinted.sort_unstable();
+        let mut episodes = erased.iter().chain(&deleted);
+        if !episodes.all(|digest| hinted.binary_search(&prefix(digest)).is_ok()) {
+            hints.clear();
+        }
+        let size = erased.len() + deleted.len() + thinned.len() + stripped.len() + exemptions.len();
+        let deleted = Digests::from_iter(deleted);
+        Self {
+            erased: Digests::from_iter(erased).without(&deleted),
+            deleted,
+            thinned: Digests::from_iter(thinned),
+            stripped: Digests::from_iter(stripped),
+            exemptions,
+            hints,
+            size,
+        }
+    }
+
+    pub(super) fn has_episodes(&self) -> bool {
+        !self.erased.is_empty() || !self.deleted.is_empty()
+    }
+
+    /// Returns a sentinel with only the episodes that an `earlier` state of it did not have.
+    pub(super) fn episodes_since(&self, earlier: &Self) -> Self {
+        Self {
+            erased: self.erased.without(&earlier.erased),
+            deleted: self.deleted.without(&earlier.deleted),
+            ..Self::default()
+        }
+    }
+}

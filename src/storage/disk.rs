@@ -41,10 +41,17 @@ use super::strays::remove_earlier_files;
 use super::unmarked::lacks_first_file;
 use crate::model::codec::{encode, read};
 use crate::model::{Dot, Key, SpaceName, Versions};
+use crate::platform::environment::{self, Limit};
 use crate::replica::Position;
 
-/// Maximum number of rows staged in memory during a replay. Most rows are under 1 KB.
-const REPLAY_ROWS_MAX: usize = 16 * 1024;
+/// The most bytes of memory that a replay stages. With less, the blocks of growing patterns are
+/// written to the index and read back many times.
+const REPLAY_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// The estimated memory of a staged row besides its content: two allocations, and its share of the
+/// map. A commit then copies the map.
+const ROW_OVERHEAD: usize = 192;
+/// The estimated memory of a staged row of events.
+const EVENTS_ROW_BYTES: usize = 1024;
 /// The [`replay_cost`] of a drop. It exceeds the budget of the fast open path, which would
 /// otherwise delete the rows of the space again in every process.
 const DROP_REPLAY_COST: usize = 1 << 30;
@@ -78,6 +85,8 @@ pub struct Disk {
     start_records_size: u64,
     /// Index updates whose log records are not durable yet.
     staged: Batch,
+    /// The estimated memory of `staged`.
+    staged_bytes: usize,
     /// Staged rows of events by key. Consecutive events share a row, so it stays decoded until the
     /// commit.
     staged_events: BTreeMap<Vec<u8>, Events>,
@@ -212,6 +221,7 @@ impl Disk {
             is_end_marked: true,
             start_records_size: 0,
             staged: Batch::new(),
+            staged_bytes: 0,
             staged_events: BTreeMap::new(),
             staged_position: None,
             has_blocks: false,
@@ -692,6 +702,7 @@ impl Disk {
         }
 
         let mut staged = std::mem::take(&mut self.staged);
+        self.staged_bytes = 0;
         self.log.end_write();
         if let Err(error) = self.log.sync() {
             self.write_failure = Some(copy_error(&error));
@@ -754,6 +765,7 @@ impl Disk {
     /// Drops the records and rows since the last commit, but not their effect on the spaces.
     pub fn discard_staged(&mut self) {
         self.staged.clear();
+        self.staged_bytes = 0;
         self.staged_events.clear();
         self.staged_position = None;
         self.log.undo();
@@ -953,14 +965,22 @@ impl Disk {
 
     /// Stages a row for the next commit. `None` deletes the row.
     pub(super) fn stage(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
-        self.staged.insert(key.into(), value.map(Into::into));
+        self.stage_update((key.into(), value.map(Into::into)));
+    }
+
+    fn stage_update(&mut self, (key, value): Update) {
+        let row_bytes = ROW_OVERHEAD + key.len();
+        let size = |value: &Option<Arc<[u8]>>| row_bytes + value.as_deref().map_or(0, <[u8]>::len);
+        self.staged_bytes += size(&value);
+        self.staged_bytes -= self.staged.insert(key, value).as_ref().map_or(0, size);
     }
 
     /// Bounds the memory of a replay by committing early. This is safe because replayed records are
     /// already durable.
     pub(super) fn limit_replay(&mut self) -> io::Result<()> {
-        let rows = self.staged.len() + self.staged_events.len();
-        let is_long = rows > REPLAY_ROWS_MAX && self.replayed_from.is_some();
+        let bytes = self.staged_bytes + EVENTS_ROW_BYTES * self.staged_events.len();
+        let bytes_max = environment::lowered(Limit::Replay).unwrap_or(REPLAY_BYTES_MAX);
+        let is_long = bytes > bytes_max && self.replayed_from.is_some();
         if is_long { self.commit() } else { Ok(()) }
     }
 
@@ -1016,7 +1036,9 @@ impl Disk {
         })?;
 
         self.has_blocks |= updates.iter().any(|(key, _)| rows::is_block(key));
-        self.staged.extend(updates);
+        for update in updates {
+            self.stage_update(update);
+        }
         Ok(result)
     }
 

@@ -71,11 +71,11 @@ pub fn check_reads(
 
     // A note is its own belief.
     for topic in 0..TOPICS {
-        let note = space.get(note_id(topic))?;
+        let pattern = space.get(note_id(topic))?;
         let belief = beliefs
             .iter()
             .filter(|belief| belief.id() == note_id(topic));
-        let stored = note.iter().flat_map(|note| &note.episodes);
+        let stored = pattern.iter().flat_map(|pattern| &pattern.episodes);
         assert!(
             stored.eq(belief.flat_map(|belief| belief.episodes())),
             "{node}: a note is hidden"

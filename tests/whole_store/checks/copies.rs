@@ -75,9 +75,6 @@ fn tombstones(space: &Space) -> Result<Vec<Pattern>> {
 fn compare(node: &Node, spaces: [&Space; 2]) -> Result {
     assert_same(node, "a pattern", spaces, patterns)?;
     assert_same(node, "a tombstone", spaces, tombstones)?;
-    assert_same(node, "a count", spaces, |space| {
-        Ok((space.len()?, ids(space)?, space.inspect().dimensions()?))
-    })?;
     assert_same(node, "a root", spaces, |space| space.replication().root())?;
     assert_same(node, "a belief", spaces, |space| {
         Ok(describe(&summaries(space)?))
@@ -92,7 +89,10 @@ fn compare(node: &Node, spaces: [&Space; 2]) -> Result {
     if node.may_have_failed() {
         return Ok(());
     }
-    // Until a retraction is stored, a snapshot keeps a pattern that has lost its last episode.
+    // Until its removal is stored, these reads keep a pattern that has lost its last episode.
+    assert_same(node, "a count", spaces, |space| {
+        Ok((space.len()?, ids(space)?, space.inspect().dimensions()?))
+    })?;
     assert_same(node, "a snapshot", spaces, Space::snapshot)?;
     let tenant = node.host().tenant(own.name())?;
     tenant.catch_up();

@@ -51,8 +51,8 @@ pub fn check_values(node: &Node, tenant: usize, oracle: &Oracle) -> Result<(), E
         );
         assert_summary(node, &belief.pattern);
         assert_eq!(
-            belief.confidence(),
-            belief.pattern.confidence.unwrap_or_default().mean,
+            belief.confidence().to_bits(),
+            belief.pattern.confidence.unwrap_or_default().mean.to_bits(),
             "{node}: a confidence is not the mean"
         );
 
@@ -85,9 +85,10 @@ pub fn check_values(node: &Node, tenant: usize, oracle: &Oracle) -> Result<(), E
             "{node}: a ranking is wrong"
         );
     }
+    let by_id = reader.recall_text("topic", 100)?;
     assert!(
-        reader.recall_text("topic", 100)?.is_empty(),
-        "{node}: an id is found as text"
+        by_id.is_empty(),
+        "{node}: an id is found as text\n{by_id:?}"
     );
 
     (0..TOPICS).try_for_each(|topic| check_note(node, &space, tenant, topic, oracle))
@@ -183,42 +184,44 @@ fn check_note(
     oracle: &Oracle,
 ) -> Result<(), Error> {
     let subject = Subject::Note(topic);
-    let note = space.get(note_id(topic))?;
-    let mut texts = note
+    let pattern = space.get(note_id(topic))?;
+    let mut texts = pattern
         .iter()
-        .flat_map(|note| note.text.iter().chain(&note.other_texts));
+        .flat_map(|pattern| pattern.text.iter().chain(&pattern.other_texts));
     let texts = texts.join(" ");
     let written = oracle.episodes_of(tenant, Some(subject));
     for episode in written.iter().rev().take(3) {
         let found = space.query().text(words_of(*episode)).ids()?;
-        let expected = note.iter().filter(|_| texts.contains(&words_of(*episode)));
+        let expected = pattern
+            .iter()
+            .filter(|_| texts.contains(&words_of(*episode)));
         assert!(
-            found.iter().eq(expected.map(|note| &note.id)),
+            found.iter().eq(expected.map(|pattern| &pattern.id)),
             "{node}: words find {found:?}"
         );
 
         let found = space.query().citing(id_of(*episode)).ids()?;
-        let expected = note
+        let expected = pattern
             .iter()
-            .filter(|note| note.episodes.contains(&*id_of(*episode)));
+            .filter(|pattern| pattern.episodes.contains(&*id_of(*episode)));
         assert!(
-            found.iter().eq(expected.map(|note| &note.id)),
+            found.iter().eq(expected.map(|pattern| &pattern.id)),
             "{node}: an id finds {found:?}"
         );
     }
 
-    let Some(note) = note else {
+    let Some(pattern) = pattern else {
         return Ok(());
     };
-    let history = space.inspect().history(&note.id)?;
+    let history = space.inspect().history(&pattern.id)?;
     let added: BTreeSet<_> = history.iter().flat_map(|change| &change.episodes).collect();
     assert!(
-        note.episodes.iter().all(|id| added.contains(id)),
+        pattern.episodes.iter().all(|id| added.contains(id)),
         "{node}: a history has gaps"
     );
 
     if oracle.is_plain(tenant, subject) {
-        let episodes = note.episodes.iter().map(|id| number_of(id.as_str()));
+        let episodes = pattern.episodes.iter().map(|id| number_of(id.as_str()));
         let mut latest = episodes.sorted().rev().collect_vec();
         let newest = latest[0];
         latest.sort_by_key(|episode| oracle.episodes[*episode].node);
@@ -226,7 +229,7 @@ fn check_note(
         let expected = latest
             .iter()
             .map(|episode| oracle.opinion_in_note(*episode));
-        assert_opinions(node, &note, expected.collect());
+        assert_opinions(node, &pattern, expected.collect());
         assert!(
             texts.contains(&words_of(newest)),
             "{node}: the newest text is lost"

@@ -186,7 +186,8 @@ impl Cluster {
 
     /// Reports as much new evidence for each removed belief as must leave it removed.
     pub(super) fn add_evidence_up_to_tie(&mut self) {
-        for (tenant, topic) in Vec::from_iter(self.removals.keys().copied()) {
+        let removed: Vec<_> = self.removals.keys().copied().collect();
+        for (tenant, topic) in removed {
             let subject = Subject::Topic(topic);
             let all = self.oracle.episodes_of(tenant, Some(subject));
             let node = all.len() % NODES;
@@ -268,14 +269,15 @@ impl Cluster {
         self.oracle.begin_erasure(&cited);
         self.nodes[node].space(tenant)?.erase(ids, Duration::ZERO)?;
         self.promise(node, &[Excluded, Erased, ErasureRequested], &cited);
-        Ok(())
+        self.end_revival(node, tenant, topic)
     }
 
-    /// An erasure also deletes the tombstones, and does not cover concurrent writes.
+    /// An erasure also deletes the tombstones, even the embedding on which a concurrent removal
+    /// relies, and does not cover concurrent writes. Call [`Cluster::end_revival`] after it.
     pub(super) fn waive_for_erasure(&mut self, tenant: usize, topic: usize) {
         let earlier = self.oracle.episodes_of(tenant, Some(Subject::Topic(topic)));
         self.oracle.waive(&[Kept, Removed], &earlier);
-        self.waive_removals(tenant, topic);
+        self.begin_revival(tenant, topic);
     }
 
     /// The episodes of all topics that a node stores.

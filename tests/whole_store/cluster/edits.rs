@@ -76,6 +76,11 @@ impl Cluster {
         for _ in 0..count {
             let episode = self.new_episode(node, tenant, subject);
             self.nodes[node].found.insert(episode);
+            // The tombstone of a similar pattern may record it, which an erasure does not reach.
+            if matches!(subject, Subject::Topic(topic) if self.removals.contains_key(&(tenant, topic)))
+            {
+                self.oracle.leave_traces(&[episode]);
+            }
         }
         if let Subject::Topic(topic) = subject {
             self.count_evidence(tenant, topic);
@@ -242,11 +247,11 @@ impl Cluster {
         }
 
         let node = &self.nodes[node];
-        let note = space.get(note_id(topic))?.unwrap();
-        let texts: Vec<_> = note
+        let pattern = space.get(note_id(topic))?.unwrap();
+        let texts: Vec<_> = pattern
             .text
             .iter()
-            .chain(&note.other_texts)
+            .chain(&pattern.other_texts)
             .map(ToString::to_string)
             .collect();
         assert_eq!(texts, [text], "{node}: a write does not replace the texts");
@@ -336,6 +341,7 @@ impl Cluster {
         for topic in 0..TOPICS {
             let earlier = self.oracle.episodes_of(tenant, Some(Subject::Topic(topic)));
             self.promise(node, &[Cleared], &earlier);
+            self.end_revival(node, tenant, topic)?;
         }
         Ok(())
     }

@@ -8,6 +8,8 @@ mod claims;
 #[cfg(target_os = "linux")]
 mod clock;
 pub mod clones;
+#[cfg(unix)]
+mod embedding_model;
 mod erase;
 mod file_sync;
 mod files;

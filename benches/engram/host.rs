@@ -1,14 +1,18 @@
 //! Measures a `Host` with 1.6 and with 16 million episodes, beside `SQLite`. Needs Linux.
 //!
 //! ```text
-//! cargo bench -p benches --bench host [-- RUNS]
+//! cargo bench -p benches --bench host [-- RUNS | -- retention]
 //! ```
 //!
 //! 100 tenants have 20 beliefs each. In each run, every tenant reports two more episodes for each
 //! belief, and lists its beliefs. The episodes before the last `RUNS` runs are loaded in bulk. Each
 //! figure is a mean over all runs, and includes the background work of the store.
+//!
+//! The last tables measure a tenant that deletes episodes. `retention` prints only those.
 #![allow(clippy::cast_precision_loss)]
 
+#[path = "host/retention.rs"]
+mod retention;
 #[path = "host/servers.rs"]
 mod servers;
 
@@ -177,7 +181,7 @@ fn reopen(name: &str, directory: &Path) -> Result<Vec<(&'static str, f64)>> {
     // This engine repeats the episodes of the first run.
     let mut engine = Engine::new(2);
     let forget = per_tenant(TENANTS / 5, |_, tenant| {
-        server.forget(tenant, &engine.run(EPISODES_PER_RUN)[0].episodes[0])?;
+        server.forget(tenant, &[&engine.run(EPISODES_PER_RUN)[0].episodes[0]])?;
         list(&*server, tenant)
     })?;
     figures.push(("first `forget` and listing, ms", forget));
@@ -189,13 +193,10 @@ fn reopen(name: &str, directory: &Path) -> Result<Vec<(&'static str, f64)>> {
 }
 
 /// Runs each phase in a process of its own, so that it inherits no memory.
-fn measure(name: &str, episodes: usize, runs: usize) -> Result<Figures> {
+fn measure(name: &str, phases: &[(&str, usize)]) -> Result<Figures> {
     let directory = tempfile::tempdir()?;
-    let loaded = episodes
-        .checked_sub(runs * EPISODES_PER_RUN)
-        .ok_or("too many runs")?;
     let mut figures = Figures::new();
-    for (phase, count) in [("load", loaded), ("serve", runs), ("reopen", 0)] {
+    for (phase, count) in phases {
         let output = Command::new(env::current_exe()?)
             .args([phase, name, &count.to_string()])
             .arg(directory.path())
@@ -206,37 +207,62 @@ fn measure(name: &str, episodes: usize, runs: usize) -> Result<Figures> {
     Ok(figures)
 }
 
+fn compare(title: &str, phases: &[(&str, usize)]) -> Result {
+    let [ours, theirs] = SERVERS.map(|name| measure(name, phases));
+    println!("| {title} | {} | ratio |", SERVERS.join(" | "));
+    println!("|---|---:|---:|---:|");
+    let mut theirs = theirs?.into_iter();
+    for (label, ours) in ours? {
+        match theirs.next() {
+            Some((_, theirs)) if theirs > 0.0 => println!(
+                "| {label} | {ours:.3} | {theirs:.3} | {:.2} |",
+                ours / theirs
+            ),
+            // The figure is missing, or below the resolution of the CPU clock.
+            _ => println!("| {label} | {ours:.3} | | |"),
+        }
+    }
+    println!();
+    Ok(())
+}
+
 fn main() -> Result {
     let arguments: Vec<_> = env::args()
         .skip(1)
         .filter(|word| word != "--bench")
         .collect();
     if let [phase, name, count, directory] = &arguments[..] {
+        let (directory, count) = (directory.as_ref(), count.parse()?);
         let figures = match phase.as_str() {
-            "load" => load(name, directory.as_ref(), count.parse()?),
-            "serve" => serve(name, directory.as_ref(), count.parse()?),
-            _ => reopen(name, directory.as_ref()),
+            "load" => load(name, directory, count),
+            "serve" => serve(name, directory, count),
+            "age" => retention::age(name, directory, count),
+            "retain" => retention::retain(name, directory),
+            "replicate" if name == SERVERS[0] => retention::replicate(directory),
+            "replicate" => Ok(Vec::new()),
+            _ => reopen(name, directory),
         };
         println!("{}", serde_json::to_string(&figures?)?);
         return Ok(());
     }
 
-    let runs = arguments.first().map_or(Ok(RUNS), |runs| runs.parse())?;
-    for episodes in EPISODES_PER_BELIEF {
-        let [ours, theirs] = SERVERS.map(|name| measure(name, episodes, runs));
-        println!(
-            "| {} episodes | {} | ratio |",
-            episodes * BELIEFS * TENANTS,
-            SERVERS.join(" | ")
-        );
-        println!("|---|---:|---:|---:|");
-        for ((label, ours), (_, theirs)) in ours?.into_iter().zip(theirs?) {
-            println!(
-                "| {label} | {ours:.3} | {theirs:.3} | {:.2} |",
-                ours / theirs
-            );
+    if arguments != ["retention"] {
+        let runs = arguments.first().map_or(Ok(RUNS), |runs| runs.parse())?;
+        for episodes in EPISODES_PER_BELIEF {
+            let loaded = episodes
+                .checked_sub(runs * EPISODES_PER_RUN)
+                .ok_or("too many runs")?;
+            compare(
+                &format!("{} episodes", episodes * BELIEFS * TENANTS),
+                &[("load", loaded), ("serve", runs), ("reopen", 0)],
+            )?;
         }
-        println!();
+    }
+    for deleted in retention::DELETED {
+        compare(
+            &format!("{deleted} deleted"),
+            &[("age", deleted), ("retain", 0), ("replicate", 0)],
+        )?;
     }
     Ok(())
 }

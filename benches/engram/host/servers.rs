@@ -1,7 +1,8 @@
 //! The two servers. Each belief that they return has its text, embedding, confidence, number of
 //! episodes, and a sample of 100 episodes.
 //!
-//! `SQLite` is told which belief a report belongs to, and does not remember deleted episodes.
+//! `SQLite` is told which belief a report belongs to, and keeps the ids of deleted episodes in a
+//! table, so that no report adds them again.
 
 use std::hint::black_box;
 use std::path::Path;
@@ -25,10 +26,12 @@ pub struct Update {
 /// Writes are durable when they return. Reads return the number of beliefs.
 pub trait Server {
     fn report(&mut self, tenant: &str, updates: &[Update]) -> Result;
+    /// Like `report`, for updates that add no episode.
+    fn repeat(&mut self, tenant: &str, updates: &[Update]) -> Result;
     fn list(&self, tenant: &str) -> Result<usize>;
     fn recall_text(&self, tenant: &str, word: &str) -> Result<usize>;
     fn recall_vector(&self, tenant: &str, vector: &[f32]) -> Result<usize>;
-    fn forget(&mut self, tenant: &str, episode: &str) -> Result;
+    fn forget(&mut self, tenant: &str, episodes: &[&str]) -> Result;
     fn compact(&self) -> Result;
 }
 
@@ -50,25 +53,33 @@ pub fn open(name: &str, directory: &Path) -> Result<Box<dyn Server>> {
         CREATE TABLE IF NOT EXISTS contents (tenant, id, text, embedding, PRIMARY KEY (tenant, id));
         CREATE TABLE IF NOT EXISTS episodes (tenant, id, episode, PRIMARY KEY (tenant, id, episode))
             WITHOUT ROWID;
+        CREATE TABLE IF NOT EXISTS deleted (tenant, episode, PRIMARY KEY (tenant, episode))
+            WITHOUT ROWID;
         CREATE VIRTUAL TABLE IF NOT EXISTS words USING fts5(tenant, id UNINDEXED, text);",
     )?;
     Ok(Box::new(database))
 }
 
+/// Returns the number of beliefs that have changed.
+fn report(host: &Host, tenant: &str, updates: &[Update]) -> Result<usize> {
+    let run = updates.iter().map(|update| {
+        Observation::new(&update.belief)
+            .text(&update.text)
+            .vector(&update.embedding)
+            .episodes(&update.episodes)
+            .confidence(update.confidence)
+    });
+    Ok(host.tenant(tenant)?.report(run, |_| None)?.changed)
+}
+
 impl Server for Host {
     fn report(&mut self, tenant: &str, updates: &[Update]) -> Result {
-        let run = updates.iter().map(|update| {
-            Observation::new(&update.belief)
-                .text(&update.text)
-                .vector(&update.embedding)
-                .episodes(&update.episodes)
-                .confidence(update.confidence)
-        });
-        assert_eq!(
-            self.tenant(tenant)?.report(run, |_| None)?.changed,
-            updates.len()
-        );
+        assert_eq!(report(self, tenant, updates)?, updates.len());
         Ok(())
+    }
+
+    fn repeat(&mut self, tenant: &str, updates: &[Update]) -> Result {
+        report(self, tenant, updates).map(drop)
     }
 
     fn list(&self, tenant: &str) -> Result<usize> {
@@ -86,8 +97,8 @@ impl Server for Host {
             .len())
     }
 
-    fn forget(&mut self, tenant: &str, episode: &str) -> Result {
-        assert!(self.tenant(tenant)?.forget([episode])?);
+    fn forget(&mut self, tenant: &str, episodes: &[&str]) -> Result {
+        assert!(self.tenant(tenant)?.forget(episodes)?);
         Ok(())
     }
 
@@ -106,7 +117,8 @@ impl Server for Connection {
             let mut added = 0;
             for episode in &update.episodes {
                 added += execute(
-                    "INSERT OR IGNORE INTO episodes VALUES (?, ?, ?)",
+                    "INSERT OR IGNORE INTO episodes SELECT ?1, ?2, ?3 WHERE NOT EXISTS
+                        (SELECT 1 FROM deleted WHERE tenant = ?1 AND episode = ?3)",
                     params![tenant, id, episode],
                 )?;
             }
@@ -129,6 +141,10 @@ impl Server for Connection {
             }
         }
         Ok(batch.commit()?)
+    }
+
+    fn repeat(&mut self, tenant: &str, updates: &[Update]) -> Result {
+        self.report(tenant, updates)
     }
 
     fn list(&self, tenant: &str) -> Result<usize> {
@@ -161,14 +177,18 @@ impl Server for Connection {
         read_beliefs(self, tenant, &ids)
     }
 
-    fn forget(&mut self, tenant: &str, episode: &str) -> Result {
+    fn forget(&mut self, tenant: &str, episodes: &[&str]) -> Result {
         let batch = self.transaction()?;
-        let sql = "DELETE FROM episodes WHERE tenant = ?1 AND episode = ?2
-            AND id IN (SELECT id FROM beliefs WHERE tenant = ?1) RETURNING id";
-        let ids = strings(&batch, sql, [tenant, episode])?;
-        assert_eq!(ids.len(), 1);
-        let sql = "UPDATE beliefs SET count = count - 1 WHERE tenant = ? AND id = ?";
-        batch.execute(sql, [tenant, &ids[0]])?;
+        for episode in episodes {
+            let sql = "DELETE FROM episodes WHERE tenant = ?1 AND episode = ?2
+                AND id IN (SELECT id FROM beliefs WHERE tenant = ?1) RETURNING id";
+            let ids = strings(&batch, sql, [tenant, episode])?;
+            assert_eq!(ids.len(), 1);
+            let sql = "UPDATE beliefs SET count = count - 1 WHERE tenant = ? AND id = ?";
+            batch.prepare_cached(sql)?.execute([tenant, &ids[0]])?;
+            let sql = "INSERT INTO deleted VALUES (?, ?)";
+            batch.prepare_cached(sql)?.execute([tenant, episode])?;
+        }
         Ok(batch.commit()?)
     }
 

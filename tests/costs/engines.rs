@@ -134,3 +134,29 @@ fn a_report_does_not_read_the_earlier_patterns_of_a_belief() {
         (start + 1..start + 6).map(report).min().unwrap()
     });
 }
+
+#[test]
+fn a_deletion_reads_a_large_belief_only_once() {
+    const SIZE: usize = 5_000;
+    let _guard = exclusive();
+    let (space, feed) = feed_by_meaning();
+    let report = |numbers| {
+        let rain = Observation::new("rain").episodes(episodes(numbers));
+        assert_eq!(feed.report([rain.vector(&[1.0, 0.0])]).unwrap().changed, 1);
+    };
+    let delete = |numbers| {
+        let maintenance = space.store().maintenance();
+        assert!(
+            maintenance
+                .retract_episodes("s", episodes(numbers))
+                .unwrap()
+        );
+    };
+    report(0..SIZE);
+    report(SIZE..SIZE + 2);
+    delete(0..1);
+
+    let deletion = allocated(|| delete(SIZE..SIZE + 2));
+    let read = allocated(|| drop(space.get("rain").unwrap()));
+    assert!(deletion < read * 3 / 2, "{deletion} bytes, a read {read}");
+}

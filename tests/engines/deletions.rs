@@ -148,6 +148,26 @@ fn a_belief_keeps_its_description_while_a_continuation_has_episodes() {
 }
 
 #[test]
+fn a_compaction_removes_the_deleted_ids_of_a_large_belief() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Store::open(folder.path()).unwrap();
+    let space = store.space("s").unwrap();
+    let kept: Vec<_> = (0..2_000).map(|number| format!("e{number}")).collect();
+    let kept: Vec<_> = kept.iter().map(String::as_str).collect();
+    assert_eq!(report(&space, &[rain(&kept)]).changed, 1);
+    assert_eq!(
+        report(&space, &[rain(&["unmistakable-episode"])]).changed,
+        1
+    );
+    delete(&space, "unmistakable-episode");
+    assert!(contains(folder.path(), "unmistakable-episode"));
+
+    store.maintenance().compact().unwrap();
+    assert!(!contains(folder.path(), "unmistakable-episode"));
+    assert_eq!(space.get("rain").unwrap().unwrap().episodes.len(), 2_000);
+}
+
+#[test]
 fn quotes_that_have_missed_an_erasure_leave_the_files() {
     let folder = tempfile::tempdir().unwrap();
     let late = Store::open(folder.path()).unwrap().space("s").unwrap();

@@ -10,8 +10,8 @@ use std::{fs, thread};
 use benches::{cpu_time, directory_size};
 use consilience::{ConnectionSettings, Host, Tenant};
 
-use crate::servers::{Result, Update, open};
-use crate::{BELIEFS, Engine, MEGABYTE, list, memory};
+use crate::servers::{Result, Server, Update, open};
+use crate::{BELIEFS, EPISODES_PER_RUN, Engine, MEGABYTE, list, memory};
 
 pub const DELETED: [usize; 3] = [0, 100_000, 1_000_000];
 const TENANT: &str = "tenant";
@@ -37,8 +37,7 @@ pub fn age(name: &str, directory: &Path, deleted: usize) -> Result<Vec<(&'static
         let count = left.min(KEPT_PER_BELIEF);
         let run = engine.run(count);
         server.report(TENANT, &run)?;
-        let episodes = run.iter().flat_map(|update| &update.episodes);
-        server.forget(TENANT, &episodes.map(String::as_str).collect::<Vec<_>>())?;
+        forget_all(&mut *server, &run)?;
         left -= count;
     }
     server.compact()?;
@@ -66,31 +65,39 @@ pub fn retain(name: &str, directory: &Path) -> Result<Vec<(&'static str, f64)>> 
     let first_listing = cpu_time() - start;
 
     let mut run = kept();
-    let mut doomed = Vec::new();
+    let mut doomed = run[0].episodes.split_off(REPEATED_PER_BELIEF);
     for update in &mut run {
-        let rest = update.episodes.split_off(REPEATED_PER_BELIEF);
-        doomed.push(rest.into_iter().take(100).collect::<Vec<_>>());
+        update.episodes.truncate(REPEATED_PER_BELIEF);
     }
     let repeat = mean(|| server.repeat(TENANT, &run))?;
 
-    let mut forget = |beliefs: usize, count: usize| {
-        let ids = doomed[..beliefs].iter_mut();
-        let ids: Vec<_> = ids
-            .flat_map(|ids| ids.split_off(ids.len() - count))
-            .collect();
-        server.forget(TENANT, &ids.iter().map(String::as_str).collect::<Vec<_>>())?;
+    let forget_one = mean(|| {
+        server.forget(TENANT, &[&doomed.pop().ok_or("too few episodes")?])?;
         list(&*server, TENANT)
-    };
+    })?;
+
+    let mut engine = Engine::new(3);
+    let mut runs = Vec::new();
+    for _ in 0..=SAMPLES {
+        let run = engine.run(EPISODES_PER_RUN);
+        server.report(TENANT, &run)?;
+        runs.push(run);
+    }
+    let forget_run = mean(|| forget_all(&mut *server, &runs.remove(0)))?;
+    list(&*server, TENANT)?;
+
     Ok(vec![
         ("first listing, ms", first_listing),
         ("a report that repeats 25,920 episodes, ms", repeat),
-        ("one `forget` and a listing, ms", mean(|| forget(1, 1))?),
-        (
-            "the same for two episodes of each belief, ms",
-            mean(|| forget(BELIEFS, 2))?,
-        ),
+        ("one `forget` and a listing, ms", forget_one),
+        ("`forget` of the 40 episodes of one run, ms", forget_run),
         ("memory, MB", memory("VmRSS:")?),
     ])
+}
+
+fn forget_all(server: &mut dyn Server, run: &[Update]) -> Result {
+    let episodes = run.iter().flat_map(|update| &update.episodes);
+    server.forget(TENANT, &episodes.map(String::as_str).collect::<Vec<_>>())
 }
 
 fn count_episodes(tenant: &Tenant) -> usize {

@@ -3,7 +3,7 @@
 //! A changed pattern is checked once. Deletions from other nodes arrive as salted digests, so all
 //! patterns are tested against those. Each process checks all patterns once.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::sentinels::{Sentinels, changed};
@@ -23,7 +23,8 @@ pub struct Deletions {
     covered: Arc<Erased>,
     /// The number of this node's later deletions, whose patterns were queued by a lookup.
     looked_up: usize,
-    queued: BTreeSet<PatternId>,
+    /// The patterns to check, each with how much of it must be read.
+    queued: BTreeMap<PatternId, Detail>,
     /// The patterns with a quote or without episodes, which a lookup by episode does not find.
     unindexed: BTreeSet<PatternId>,
     /// Whether those need another check, for which their episodes are not needed.
@@ -39,7 +40,7 @@ impl Deletions {
             cursor: None,
             covered: Arc::default(),
             looked_up: 0,
-            queued: BTreeSet::new(),
+            queued: BTreeMap::new(),
             unindexed: BTreeSet::new(),
             has_stale_unindexed: false,
         }
@@ -55,7 +56,7 @@ impl Deletions {
         self.read_sentinels(writer)?;
         episodes.retain(|episode| !self.erased.is_deleted(episode.as_str()));
         if self.cursor.is_some() && !episodes.is_empty() {
-            self.queued.extend(search.citing(&self.space, &episodes)?);
+            self.queue(search.citing(&self.space, &episodes)?);
         }
 
         self.update_sentinels(self.erased.delete(&episodes, random()?)?, writer)?;
@@ -90,23 +91,24 @@ impl Deletions {
                 changed.remove(&id);
             }
         }
-        self.queued.extend(changed);
+        // A retraction brings no deleted episode, but can leave a pattern without any.
+        for id in writer.shrunk(&self.space, &changed, self.cursor) {
+            changed.remove(&id);
+            self.queued.entry(id).or_insert(Detail::FewEpisodes);
+        }
+        self.queue(changed);
         self.cursor = cursor;
         self.covered = self.erased.clone();
         self.looked_up = 0;
 
-        let mut ids = self.queued.clone();
-        if self.has_stale_unindexed {
-            ids.extend(self.unindexed.iter().cloned());
+        if std::mem::take(&mut self.has_stale_unindexed) {
+            for id in &self.unindexed {
+                self.queued.entry(id.clone()).or_insert(Detail::FewEpisodes);
+            }
         }
         let is_main = self.sentinels.space == space_of(&self.space);
         let mut retractions = Vec::new();
-        for id in &ids {
-            let detail = if self.queued.contains(id) {
-                Detail::Episodes
-            } else {
-                Detail::FewEpisodes
-            };
+        for (id, &detail) in &self.queued {
             let Some(pattern) = writer.get_readable_with(&self.space, id, detail)? else {
                 self.unindexed.remove(id);
                 continue;
@@ -136,8 +138,13 @@ impl Deletions {
             writer.retract(self.space.clone(), id, found)?;
         }
         self.queued.clear();
-        self.has_stale_unindexed = false;
         Ok(has_retracted)
+    }
+
+    /// Queues patterns that may have a deleted episode.
+    fn queue(&mut self, ids: impl IntoIterator<Item = PatternId>) {
+        let whole = ids.into_iter().map(|id| (id, Detail::Episodes));
+        self.queued.extend(whole);
     }
 
     /// Queues the patterns that have an episode which another node has deleted since the last check.
@@ -152,7 +159,7 @@ impl Deletions {
                 && let Some(pattern) = writer.get_readable(&self.space, &id)?
                 && new.needs_redaction(&pattern, is_tombstone)
             {
-                self.queued.insert(id);
+                self.queue([id]);
             }
         }
         Ok(())

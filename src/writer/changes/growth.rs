@@ -1,5 +1,5 @@
-//! Finds what engines have added to large patterns, so that a reader who knows the earlier state of
-//! such a pattern need not read it again.
+//! Finds out how patterns have changed, so that a reader who knows the earlier state of a large
+//! pattern need not read it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,6 +26,52 @@ impl Writer {
                 .unwrap_or_default(),
             _ => BTreeMap::new(),
         }
+    }
+
+    /// Returns those `patterns` that have gained nothing after `since`, as far as the log shows.
+    pub fn shrunk(
+        &self,
+        space: &SpaceName,
+        patterns: &BTreeSet<PatternId>,
+        since: Option<Cursor>,
+    ) -> BTreeSet<PatternId> {
+        match (self.space(space), since) {
+            (Some(view), Some(since)) if since.is_valid(self.identity().log, &view) => self
+                .read_shrunk(&view, patterns.clone(), since)
+                .unwrap_or_default(),
+            _ => BTreeSet::new(),
+        }
+    }
+
+    fn read_shrunk(
+        &self,
+        view: &View,
+        mut shrunk: BTreeSet<PatternId>,
+        since: Cursor,
+    ) -> io::Result<BTreeSet<PatternId>> {
+        let reader = self.reader();
+        let mut position = since.position;
+        let mut scan = reader.scan(view.number);
+        while position < view.end && !shrunk.is_empty() {
+            let (raw, next) = scan(position)?;
+            let Some(raw) = raw else {
+                position = reader.skip_others(view.number, next, view.end);
+                continue;
+            };
+            position = next;
+
+            // Any other record may belong to a merge or a repair, which can add to any pattern.
+            let Some(encoded) = raw.event()? else {
+                return Ok(BTreeSet::new());
+            };
+            if shrunk.contains(&encoded.pattern) {
+                let event: Event = read(encoded.bytes).map_err(io::Error::other)?;
+                if !event.writes.is_empty() {
+                    shrunk.remove(&encoded.pattern);
+                }
+            }
+        }
+        Ok(shrunk)
     }
 
     fn read_growth(

@@ -377,7 +377,7 @@ impl Disk {
         self.find_missing_tails(from)?;
         self.scan_unindexed(from)?;
         self.apply_drops(&indexed_drops)?;
-        self.update_complete_from()
+        self.update_complete_from(self.log.start())
     }
 
     /// Removes the retired spaces from memory and from the index, which so far reflects `indexed`.

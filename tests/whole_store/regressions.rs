@@ -256,3 +256,11 @@ fn a_report_of_only_retracted_episodes_does_not_recreate_a_deleted_pattern() {
         ],
     );
 }
+
+#[test]
+fn a_read_error_at_the_end_of_a_compaction_keeps_no_event_from_the_peers() {
+    run(
+        2_000_160,
+        &[(1, 0, Check), (1, 0, FailRead(58)), (1, 0, Compact)],
+    );
+}

@@ -34,9 +34,9 @@ impl Disk {
         Ok(())
     }
 
-    /// Advances each space's `complete_from` past the events that precede the first log file.
-    pub(super) fn update_complete_from(&mut self) -> io::Result<()> {
-        let first = read_start_records(&self.log, self.log.start())?;
+    /// Advances each space's `complete_from` past the events that precede the log file at `start`.
+    pub(super) fn update_complete_from(&mut self, start: Position) -> io::Result<()> {
+        let first = read_start_records(&self.log, start)?;
         self.start_records_size = self.start_records_size.max(first.size);
         for (number, (_, versions)) in first.spaces {
             if let Some(space) = self.spaces.get_mut(&number) {
@@ -111,11 +111,13 @@ impl Disk {
             return Ok(false);
         };
 
+        // This comes first, because it can fail. Peers would then wait for the deleted events.
+        self.update_complete_from(end)?;
+
         // The file may be gone even after an error.
         let deleted = self.log.truncate(end);
         self.drops.forget_before(self.log.start());
         lock(&self.reader.runs).forget_before(self.log.start());
-        self.update_complete_from()?;
         if !self.has_known_damage() {
             for space in self.spaces.values_mut() {
                 space.is_damaged = false;

@@ -144,7 +144,9 @@ impl Cluster {
         if self.nodes[node].dropped.contains(&tenant) {
             return Ok(());
         }
-        if self.step.is_multiple_of(4) && !self.has_damage {
+        // After an erasure, a pattern can take the id of a tombstone that has missed it. Only the
+        // next report then adds the episodes that this tombstone holds back.
+        if self.step.is_multiple_of(4) && !self.has_damage && !self.is_erased[tenant] {
             let again = engine.report(run, describe)?;
             assert_eq!(
                 again.changed, 0,

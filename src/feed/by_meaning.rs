@@ -73,12 +73,15 @@ impl Run<'_> {
             }
             belief_cache.dirty_leaders.extend(dirty_leaders);
 
+            // The groups already contain the new patterns, but some may get no write, and the store
+            // may reject others. The next update of the cache drops those that were not stored.
+            let assigned = assignments.by_pattern.keys();
+            let new = assigned.filter(|id| !patterns.contains_key(*id));
+            belief_cache.changed.extend(new.cloned());
+
             let changes = assignments.changes(own_replica, &belief_cache.groups);
-            // The groups already contain the new patterns, but the store may still reject them.
-            // Mark them as changed so that the next cache update drops any that were not stored.
-            belief_cache
-                .changed
-                .extend(changes.iter().map(|change| change.pattern().clone()));
+            let changed = changes.iter().map(|change| change.pattern().clone());
+            belief_cache.changed.extend(changed);
             changes
         })?;
 

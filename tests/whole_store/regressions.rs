@@ -264,3 +264,17 @@ fn a_read_error_at_the_end_of_a_compaction_keeps_no_event_from_the_peers() {
         &[(1, 0, Check), (1, 0, FailRead(58)), (1, 0, Compact)],
     );
 }
+
+#[test]
+fn a_pattern_that_a_report_does_not_store_gives_no_belief_its_id() {
+    run(
+        2_000_589,
+        &[
+            (2, 0, Learn(0)),
+            (2, 0, Retract(41)),
+            (0, 0, Learn(0)),
+            (2, 0, ForgetMany(3)),
+            (2, 0, Overhear(39)),
+        ],
+    );
+}

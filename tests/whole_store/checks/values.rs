@@ -119,7 +119,15 @@ fn check_belief(
         let mut words = episodes.iter().map(|episode| words_of(*episode));
         let words = words.find(|words| text == format!("said {words}"));
         let words = words.unwrap_or_else(|| panic!("{node}: a quote is foreign\n{belief:?}"));
-        let hits = reader.recall_text(&words, 100)?;
+        let mut hits = reader.recall_text(&words, 100)?;
+        // A pattern that has lost its embedding is a belief of its own, and can have the same quote.
+        hits.retain(|hit| {
+            let is_remainder = hit.belief.embedding().is_empty() || belief.embedding().is_empty();
+            is_plain
+                || !is_remainder
+                || hit.belief.id() == belief.id()
+                || hit.belief.text() != Some(text)
+        });
         // A search skips a pattern that also has a quote which its belief hides.
         let may_be_skipped = hits.is_empty() && !is_plain && has_hidden_quote(space, episodes)?;
         assert!(

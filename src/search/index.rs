@@ -515,8 +515,7 @@ impl SearchIndex {
 }
 
 fn open_file(path: &Path) -> io::Result<Box<dyn Index>> {
-    let file = SortedFile::open(path)?.with_cache();
-    Ok(Box::new(file))
+    Ok(Box::new(SortedFile::open_cached(path)?))
 }
 
 fn damaged(what: impl std::fmt::Display) -> io::Error {

@@ -11,6 +11,7 @@
 
 mod block;
 mod cache;
+mod source;
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -22,6 +23,7 @@ use tempfile::NamedTempFile;
 pub use self::block::key_prefix;
 use self::block::{HashedBlock, rows_of};
 use self::cache::BlockCache;
+use self::source::Source;
 use super::rows::damaged;
 use super::{Batch, Index, Visit};
 use crate::model::codec::{encode, read};
@@ -34,7 +36,7 @@ const FOOTER: usize = 8 + CHECKSUM;
 
 /// An open sorted file. Without a cache, only the block directory is kept in memory.
 pub struct SortedFile {
-    file: File,
+    source: Source,
     directory: Directory,
     /// The [`key_prefix`] of each block's first key, to search without following pointers.
     prefixes: Vec<u64>,
@@ -61,7 +63,7 @@ impl SortedFile {
         );
         let directory: Directory = read(&read_part(&file, end, footer_start)?).map_err(damaged)?;
         Ok(Self {
-            file,
+            source: Source::new(file),
             prefixes: directory.iter().map(|(key, _)| key_prefix(key)).collect(),
             directory,
             end,
@@ -69,11 +71,15 @@ impl SortedFile {
         })
     }
 
-    /// Caches the blocks that [`Self::get`] reads. Scans bypass the cache.
-    #[must_use]
-    pub fn with_cache(mut self) -> Self {
-        self.cache = Some(BlockCache::default());
-        self
+    /// Opens one of any number of files. It caches the blocks that [`Self::get`] reads, and may not
+    /// stay open. Reads can therefore report damage once the file has been deleted or replaced.
+    pub fn open_cached(path: &Path) -> io::Result<Self> {
+        let file = Self::open(path)?;
+        Ok(Self {
+            source: file.source.bounded(path)?,
+            cache: Some(BlockCache::default()),
+            ..file
+        })
     }
 
     /// The number of blocks. A block of the default size holds about 100 rows.
@@ -130,7 +136,8 @@ impl SortedFile {
             .directory
             .get(number + 1)
             .map_or(self.end, |(_, end)| *end);
-        read_part(&self.file, *start, end.min(self.end)).map(Some)
+        let read = |file: &File| read_part(file, *start, end.min(self.end));
+        self.source.read(read).map(Some)
     }
 }
 

@@ -540,17 +540,19 @@ impl Exchanger {
     fn spaces_including_remote(&self, scan: &Scan, problems: &mut Vec<String>) -> Result<Spaces> {
         let mut spaces = self.spaces()?;
         let known: BTreeSet<Name> = spaces.iter().map(|(name, _)| name.clone()).collect();
-        let is_counted = |name: &&Name| name.removed != Some(SpaceName::settings());
-        let mut count = known.iter().filter(is_counted).count();
+        let mut stored = BTreeSet::from_iter(self.store.spaces()?);
+        stored.retain(|name| !name.is_internal());
+        let mut is_over_limit = false;
         for name in scan.by_space.keys() {
             let is_selected = self.is_selected(&name.space);
             let is_settings = self.space.is_none() && name.removed == Some(SpaceName::settings());
             if !(is_selected || is_settings) || known.contains(name) {
                 continue;
             }
-            if count >= 2 * SPACES_MAX && !is_settings {
-                problems.push(format!("too many spaces: only {SPACES_MAX} are exchanged"));
-                break;
+            // Without its tombstones, a stored space would show what other nodes have removed.
+            if stored.len() >= SPACES_MAX && !is_settings && !stored.contains(&name.space) {
+                is_over_limit = true;
+                continue;
             }
             let space = match &name.removed {
                 Some(settings) if is_settings => self.store.space(settings),
@@ -561,9 +563,14 @@ impl Exchanger {
                 None => self.store.space(&name.space),
             };
             if let Some(space) = unless_dropping(space)? {
-                count += usize::from(!is_settings);
+                stored.extend((!is_settings).then(|| name.space.clone()));
                 spaces.push((name.clone(), space));
             }
+        }
+        if is_over_limit {
+            problems.push(format!(
+                "some spaces are not exchanged: a store has at most {SPACES_MAX}"
+            ));
         }
         Ok(spaces)
     }

@@ -102,8 +102,8 @@ impl Host {
         Ok(Self(Arc::new(Inner {
             readings: start_readings(&store, monitor.clone())?,
             monitor,
+            shared: Shared::start(store.clone(), settings.quote_episodes, threshold)?.into(),
             store,
-            shared: Shared::start(settings.quote_episodes, threshold)?.into(),
             tenants: Mutex::default(),
         })))
     }

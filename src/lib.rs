@@ -222,6 +222,8 @@ pub use keys::SharedKey;
 #[cfg(feature = "net")]
 #[doc(hidden)]
 pub use model::Withheld;
+#[doc(hidden)]
+pub use model::list_spaces;
 #[cfg(feature = "net")]
 pub use model::{Channel, SavedSpaces, ServerLimits};
 pub use model::{

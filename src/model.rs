@@ -37,6 +37,7 @@ pub use embedding::Embedding;
 pub use entries::Entries;
 pub use event::{Entry, Event, Parts, Removed};
 pub use excerpt::Omitted;
+pub use ids::spaces::{NAMED_SPACES_MAX, SPACES_MAX, STORED_SPACES_MAX, list_spaces};
 pub use ids::{
     Actor, Digest, Dot, EpisodeId, Hash4, Key, Label, PatternId, ReplicaId, SpaceName, Text,
     Versions,
@@ -53,5 +54,5 @@ pub use pattern::value::{Field, FieldValue, WrittenValue};
 pub use pattern::{Growth, Pattern, Snapshot};
 pub use planned::Planned;
 #[cfg(any(feature = "net", feature = "exchange"))]
-pub use policy::{Channel, SPACES_MAX, SavedSpaces, ServerLimits, Withheld};
+pub use policy::{Channel, SavedSpaces, ServerLimits, Withheld};
 pub use size::{Size, TotalSize};

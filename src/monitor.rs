@@ -7,19 +7,22 @@
 mod metrics;
 mod reader;
 mod reading;
+mod spaces;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
 use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
 
 use self::reader::{RECENT_CHANGES, Reader};
-use self::reading::{FeedReading, Reading, is_only_alive};
+use self::reading::{Reading, is_only_alive};
+use self::spaces::{SpaceReading, Spaces};
+use crate::model::{NAMED_SPACES_MAX, SPACES_MAX, STORED_SPACES_MAX, list_spaces};
 use crate::writer::{Result, lock};
 use crate::{
-    ConfiguredPeer, ConfiguredState, Error, PeerState, PeerStatus, SpaceName, SpaceStatus, Status,
-    Store,
+    ConfiguredPeer, ConfiguredState, Error, PeerState, PeerStatus, SpaceName, Status, Store,
 };
 
 /// The store is considered unresponsive after this long without a successful reading.
@@ -147,7 +150,12 @@ impl Monitor {
         let state = lock(&self.state);
         state.reading_problem().map_or(Ok(()), Err)?;
         let is_healthy = state.problems().is_empty();
-        Ok(metrics::text(&state.last, is_healthy, is_openmetrics))
+        Ok(metrics::text(
+            &state.last,
+            &state.spaces,
+            is_healthy,
+            is_openmetrics,
+        ))
     }
 }
 
@@ -163,6 +171,7 @@ struct State {
     /// The name of this node.
     node: String,
     last: Reading,
+    spaces: Spaces,
     read_at: Instant,
     failure: Option<Error>,
     other_problems: Vec<String>,
@@ -184,10 +193,13 @@ struct State {
 }
 
 impl State {
-    fn new(node: String, first: Reading, alarm_after: Option<Duration>) -> Self {
+    fn new(node: String, mut first: Reading, alarm_after: Option<Duration>) -> Self {
+        let mut spaces = Spaces::default();
+        spaces.apply(mem::take(&mut first.spaces));
         let mut state = Self {
             node,
             last: first,
+            spaces,
             read_at: Instant::now(),
             failure: None,
             other_problems: Vec::new(),
@@ -217,14 +229,14 @@ impl State {
             .unwrap_or(u64::MAX)
             .max(1);
 
-        let events = reading.status.spaces.iter().map(|space| space.events).sum();
-        let mut counters = vec![(("events", String::new()), events)];
+        self.spaces.apply(mem::take(&mut reading.spaces));
+        let mut counters = vec![(("events", String::new()), self.spaces.events)];
         for PeerStatus { id, traffic, .. } in &reading.peers {
             counters.push((("sent", id.clone()), traffic.sent));
             counters.push((("received", id.clone()), traffic.received));
         }
 
-        let mut old = std::mem::take(&mut self.histories);
+        let mut old = mem::take(&mut self.histories);
         for (key, total) in counters {
             let mut history = old.remove(&key).unwrap_or_default();
             let previous_total = history.total.replace(total).unwrap_or(total);
@@ -260,7 +272,7 @@ impl State {
     }
 
     fn track_unreached_peers(&mut self) {
-        let mut previous = std::mem::take(&mut self.unreached_since);
+        let mut previous = mem::take(&mut self.unreached_since);
         for peer in &self.last.configured_peers {
             if peer.state == ConfiguredState::NeverReached {
                 let since = previous.remove(&peer.address).unwrap_or(self.read_at);
@@ -272,7 +284,7 @@ impl State {
     }
 
     fn track_lagging_peers(&mut self, peers: &[PeerStatus]) {
-        let mut previous = std::mem::take(&mut self.lagging_since);
+        let mut previous = mem::take(&mut self.lagging_since);
         for peer in peers {
             if peer.state == PeerState::InSync || is_only_alive(peer) {
                 continue;
@@ -312,7 +324,6 @@ impl State {
         let Status {
             is_read_only,
             write_failure,
-            spaces,
             ..
         } = &self.last.status;
         let failed = write_failure
@@ -322,14 +333,17 @@ impl State {
         let damage = self.last.damage.iter();
         let damage =
             damage.map(|what| format!("The store is damaged: {what}: run `consilience verify`."));
-        let lost = spaces
-            .iter()
-            .filter(|space| space.lost > 0 && !space.name.is_hidden());
-        let lost = lost.map(|SpaceStatus { name, lost, .. }| {
+        let lost = for_first_spaces(&self.spaces.with_losses, |name| {
+            let lost = self.spaces.statuses[name].status.lost;
             format!("Patterns in space {name} are lost ({lost}): run `consilience verify`.")
         });
-        let waiting = self.last.feeds.iter().filter(|feed| feed.awaits_tombstones);
-        let waiting = waiting.map(|FeedReading { space, .. }| {
+        let full = (self.last.space_numbers >= STORED_SPACES_MAX).then(|| {
+            format!(
+                "The store has reached its limit of {SPACES_MAX} spaces, including erased ones: run \
+                 `consilience placement drop` for some, and then `consilience compact`."
+            )
+        });
+        let waiting = for_first_spaces(&self.spaces.waiting, |space| {
             format!(
                 "Space {space} shows no beliefs until a peer has sent its removals back. If no \
                  peer has the space, run `consilience placement drop --force` and add it again."
@@ -351,6 +365,7 @@ impl State {
             .chain(disconnected)
             .chain(lost)
             .chain(damage)
+            .chain(full)
             .chain(waiting)
             .chain(new)
             .chain(self.stranded_problems())
@@ -372,7 +387,7 @@ impl State {
         by_cause.into_iter().map(|(cause, spaces)| {
             format!(
                 "Spaces are missing replicas ({cause}): {}.",
-                spaces.join(", ")
+                list_spaces(spaces)
             )
         })
     }
@@ -465,14 +480,14 @@ impl State {
                 "problem": self.configured_peer_problem(peer),
             })
         });
-        let space = |space: &SpaceStatus| {
-            let placement = self.last.placements.get(&space.name);
-            let has_root = !self.last.unknown_roots.contains(&space.name);
+        let space = |reading: &SpaceReading| {
+            let space = &reading.status;
+            let placement = self.spaces.placements.get(&space.name);
             json!({
                 "space": space.name.as_str(),
                 "patterns": space.patterns,
                 "lost": space.lost,
-                "root": has_root.then(|| space.root.to_string()),
+                "root": reading.has_root.then(|| space.root.to_string()),
                 "placement": placement.map(|placement| placement.state.to_string()),
                 "replicas": placement.map(|placement| placement.replicas),
                 "unreachable_replicas": placement.map(|placement| placement.unreachable),
@@ -486,15 +501,29 @@ impl State {
             "log_bytes": status.log_bytes,
             "peers": peers.iter().map(peer).collect::<Vec<_>>(),
             "configured_peers": configured.collect::<Vec<_>>(),
-            "spaces": status.spaces.iter().map(space).collect::<Vec<_>>(),
+            "spaces": self.spaces.statuses.values().map(space).collect::<Vec<_>>(),
             "events_per_second": per_second("events", ""),
             "changes": self.changes,
         })
     }
 }
 
+/// Returns a message for each of the first few `spaces`, and one that counts the rest.
+fn for_first_spaces(
+    spaces: &BTreeSet<SpaceName>,
+    message: impl Fn(&SpaceName) -> String,
+) -> Vec<String> {
+    let mut messages: Vec<_> = spaces.iter().take(NAMED_SPACES_MAX).map(message).collect();
+    let more = spaces.len() - messages.len();
+    if more > 0 {
+        messages.push(format!("The same holds for {more} more spaces."));
+    }
+    messages
+}
+
 #[cfg(test)]
 mod tests {
+    use super::spaces::{FeedReading, SpaceChanges};
     use super::*;
 
     const HOUR: Duration = Duration::from_secs(3600);
@@ -519,11 +548,10 @@ mod tests {
             settings_problem: None,
             withholds_beliefs: false,
             status: from_json(status),
-            unknown_roots: [].into(),
+            spaces: SpaceChanges::default(),
+            space_numbers: 0,
             peers: vec![from_json(peer)],
             stranded: BTreeMap::new(),
-            placements: BTreeMap::new(),
-            feeds: Vec::new(),
             configured_peers: Vec::new(),
             free_bytes: None,
             commit_latencies: None,
@@ -546,7 +574,10 @@ mod tests {
 
         state.update(Ok(distant()));
         assert!(state.problems().is_empty());
-        assert!(metrics::text(&state.last, true, false).contains(r#"state="alive"} 1"#));
+        assert!(
+            metrics::text(&state.last, &Spaces::default(), true, false)
+                .contains(r#"state="alive"} 1"#)
+        );
 
         // The peer becomes a neighbor, and is briefly behind.
         state.update(Ok(reading(&json!({ "Behind": { "events": 3 } }))));
@@ -591,14 +622,17 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_metric() {
-        let mut reading = reading(&json!("InSync"));
-        reading.feeds.push(FeedReading {
-            space: SpaceName::new("space").unwrap(),
-            counters: crate::FeedCounters::default(),
-            beliefs: 0,
-            awaits_tombstones: false,
-            overlaps: crate::Overlaps::default(),
-        });
+        let reading = reading(&json!("InSync"));
+        let mut spaces = Spaces::default();
+        spaces.feeds.insert(
+            SpaceName::new("space").unwrap(),
+            FeedReading {
+                counters: crate::FeedCounters::default(),
+                beliefs: 0,
+                awaits_tombstones: false,
+                overlaps: crate::Overlaps::default(),
+            },
+        );
         let names = |text: &str, prefix| {
             let name =
                 |line: &str| Some(line.strip_prefix(prefix)?.split([' ', '`']).next()?.into());
@@ -607,7 +641,10 @@ mod tests {
             names
         };
 
-        let served = names(&metrics::text(&reading, true, false), "# TYPE consilience_");
+        let served = names(
+            &metrics::text(&reading, &spaces, true, false),
+            "# TYPE consilience_",
+        );
         let manual = include_str!("../docs/operations/monitoring.md");
         assert_eq!(names(manual, "| `consilience_"), served);
     }
@@ -634,6 +671,19 @@ mod tests {
         assert!(state.problems()[1].ends_with("zenith."));
         state.update(Ok(reading(&json!("InSync"))));
         assert!(state.problems().is_empty() && state.stranded_since.is_empty());
+    }
+
+    #[test]
+    fn the_check_fails_before_the_space_numbers_run_out() {
+        let problems = |space_numbers| {
+            let reading = Reading {
+                space_numbers,
+                ..reading(&json!("InSync"))
+            };
+            State::new(String::new(), reading, None).problems()
+        };
+        assert!(problems(3 * SPACES_MAX + 10).is_empty());
+        assert!(problems(usize::from(u16::MAX) - 5000)[0].contains("limit of 20000 spaces"));
     }
 
     #[test]

@@ -23,8 +23,8 @@ pub use self::claim::Claim;
 pub use self::local::{Local, PreparedNetwork};
 pub use self::network::{
     Admission, Arrivals, ConfiguredPeer, ConfiguredState, Decision, ErasedNode, Joined, Network,
-    NetworkCall, NetworkRequest, PeerState, PeerStatus, PlacementState, ReplacedPeer,
-    SpacePlacement, Synced, Traffic, no_network,
+    NetworkCall, NetworkRequest, PeerState, PeerStatus, PlacementChanges, PlacementCursor,
+    PlacementState, ReplacedPeer, SpacePlacement, Synced, Traffic, no_network,
 };
 pub use self::remote::older::Capability;
 pub use self::request::{Effect, decode};

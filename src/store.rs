@@ -9,6 +9,7 @@
 //! methods, together with the methods of `Store` or `Space` that lead to it.
 
 mod beliefs;
+mod changed_spaces;
 mod cluster;
 mod erase;
 mod format0;
@@ -28,6 +29,7 @@ mod trash;
 mod watch;
 
 pub use self::beliefs::Overlaps;
+pub(crate) use self::changed_spaces::ChangedSpaces;
 pub use self::cluster::Cluster;
 pub use self::cluster::names::NodeNames;
 pub use self::cluster::peer_id::PeerId;

@@ -29,6 +29,8 @@ mod thread;
 mod writes;
 
 pub use self::batch::Replicas;
+pub use self::changes::journal::Journal;
+pub use self::changes::spaces::JournalCursor;
 pub use self::changes::{Changes, Cursor};
 pub use self::damage::Damage;
 #[cfg(feature = "internals")]

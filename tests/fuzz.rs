@@ -132,6 +132,8 @@ pub fn streams(mut input: &[u8]) {
         let mut requests = Vec::new();
         match message {
             StreamMessage::Hello(hello) => overlay.receive_hello(hello),
+            StreamMessage::Offer(offer) => overlay.receive_offer(offer),
+            StreamMessage::EarlierHello(hello) => overlay.receive_earlier_hello(hello),
             StreamMessage::Control(message) => overlay.receive(message),
             StreamMessage::Request(space, request) => requests.push((space, request)),
             StreamMessage::Batch(batch) => requests = batch,

@@ -33,6 +33,8 @@ pub struct Retractor {
     writer: Writer,
     is_read_only: bool,
     spaces: Mutex<BTreeMap<SpaceName, Arc<Watched>>>,
+    /// Those of `spaces` that were erased as a whole.
+    erased_spaces: Mutex<BTreeMap<SpaceName, Arc<Watched>>>,
     /// By tombstone space.
     sentinels: Mutex<BTreeMap<SpaceName, Arc<Sentinels>>>,
 }
@@ -62,6 +64,7 @@ impl Retractor {
             writer,
             is_read_only,
             spaces: Mutex::default(),
+            erased_spaces: Mutex::default(),
             sentinels: Mutex::default(),
         }
     }
@@ -81,6 +84,9 @@ impl Retractor {
         if !has_work || mode == ReadMode::Passive || self.is_read_only {
             return Ok(());
         }
+        if watched.is_main && header.erased_at().is_some() {
+            lock(&self.erased_spaces).insert(space.clone(), watched.clone());
+        }
 
         let mut progress = lock(&watched.progress);
         if matches!(progress.failed_at, Some(at) if (at..at + RETRY_DELAY).contains(&environment::now()))
@@ -97,6 +103,27 @@ impl Retractor {
             }
         }
         Ok(())
+    }
+
+    /// Whether the last retraction in a space has failed, and a later read has to repeat it.
+    pub fn has_failed(&self, space: &SpaceName) -> bool {
+        matches!(self.watched(space), Some(watched) if lock(&watched.progress).failed_at.is_some())
+    }
+
+    /// The erased spaces that a read has to update, although they may not have changed: the records
+    /// of all feeds have, or the clock was set back.
+    pub fn outdated_erasures(&self) -> Vec<SpaceName> {
+        let records = RecordsVersion::read(&self.writer).ok();
+        let mut spaces = Vec::new();
+        for (space, watched) in &*lock(&self.erased_spaces) {
+            if let Ok(progress) = watched.progress.try_lock()
+                && let Some(erasure) = progress.erasure
+                && (Some(progress.records) != records || erasure.is_in_future())
+            {
+                spaces.push(space.clone());
+            }
+        }
+        spaces
     }
 
     /// Prepares all spaces for a rewrite of the log, which copies whatever is still stored.

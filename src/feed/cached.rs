@@ -233,11 +233,13 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
         cache.is_stale = true;
     }
 
-    /// Does the writes that passive reads leave undone.
-    pub(crate) fn catch_up(&self) {
-        self.feed.spaces.tombstones.apply_deletions();
-        self.feed.spaces.patterns.apply_deletions();
+    /// Does the writes that passive reads leave undone. Returns whether none remains, so that only
+    /// a change or a report calls for another attempt.
+    pub(crate) fn catch_up(&self) -> bool {
+        let spaces = [&self.feed.spaces.tombstones, &self.feed.spaces.patterns];
+        let are_applied = spaces.map(Space::try_apply_deletions);
         self.retry();
+        are_applied == [true; 2] && lock(&self.cache).unsaved.is_empty()
     }
 
     /// Like [`CachedFeed::snapshot`], without retrying a report.

@@ -1,11 +1,17 @@
 //! The state that all tenants of a host share, and the thread that writes on behalf of their reads.
+//!
+//! That thread visits only the tenants that have changed, and those whose writes have failed.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use super::worker::Worker;
 use crate::beliefs::BeliefSummary;
 use crate::feed::CachedFeed;
+use crate::model::SpaceName;
+use crate::store::{ChangedSpaces, Store};
 use crate::tombstone::Threshold;
 use crate::writer::{Error, ErrorKind, Result, lock};
 
@@ -20,25 +26,51 @@ pub type TenantFeed = Arc<CachedFeed<Arc<BeliefSummary>>>;
 pub struct Shared {
     pub quotes_episodes: bool,
     pub default_threshold: Option<Threshold>,
-    feeds: Arc<Mutex<Vec<TenantFeed>>>,
+    feeds: Arc<Mutex<Feeds>>,
     /// Each write of a tenant holds this lock for reading.
     accepts_writes: Arc<RwLock<bool>>,
     _upkeep: Worker,
 }
 
+#[derive(Default)]
+struct Feeds {
+    by_space: BTreeMap<SpaceName, TenantFeed>,
+    /// The spaces that the next round visits, even if they have not changed.
+    due: BTreeSet<SpaceName>,
+}
+
+impl Feeds {
+    /// Returns the feeds to visit, given which spaces have `changed`. `None` stands for all.
+    fn take_due(&mut self, changed: Option<BTreeSet<SpaceName>>) -> Vec<(SpaceName, TenantFeed)> {
+        let mut due = changed.unwrap_or_else(|| self.by_space.keys().cloned().collect());
+        due.extend(mem::take(&mut self.due));
+        let entry = |space| Some((SpaceName::clone(space), self.by_space.get(space)?.clone()));
+        due.iter().filter_map(entry).collect()
+    }
+}
+
 impl Shared {
-    pub fn start(quotes_episodes: bool, default_threshold: Option<Threshold>) -> Result<Self> {
-        let feeds = Arc::<Mutex<Vec<TenantFeed>>>::default();
+    pub fn start(
+        store: Store,
+        quotes_episodes: bool,
+        default_threshold: Option<Threshold>,
+    ) -> Result<Self> {
+        let feeds = Arc::<Mutex<Feeds>>::default();
         let accepts_writes = Arc::new(RwLock::new(true));
         let all = feeds.clone();
         let gate = accepts_writes.clone();
+        let mut changes = ChangedSpaces::default();
         let catch_up = move || {
             let start = Instant::now();
-            let feeds = lock(&all).clone();
-            for feed in feeds {
+            let mut changed = changes.read(&store);
+            if let (Some(changed), Some(local)) = (&mut changed, store.local()) {
+                changed.extend(local.retractor.outdated_erasures());
+            }
+            let due = lock(&all).take_due(changed);
+            for (space, feed) in due {
                 let accepts_writes = gate.read().unwrap_or_else(PoisonError::into_inner);
-                if *accepts_writes {
-                    feed.catch_up();
+                if *accepts_writes && !feed.catch_up() {
+                    lock(&all).due.insert(space);
                 }
             }
             (PAUSE_FACTOR * start.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX)
@@ -54,8 +86,14 @@ impl Shared {
     }
 
     /// From now on, retracts the feed's deleted episodes and retries its failed reports.
-    pub fn keep_up(&self, feed: TenantFeed) {
-        lock(&self.feeds).push(feed);
+    pub fn keep_up(&self, space: &SpaceName, feed: TenantFeed) {
+        lock(&self.feeds).by_space.insert(space.clone(), feed);
+        self.visit_soon(space);
+    }
+
+    /// Has the next round visit a space. Call this after a write, which may have failed.
+    pub fn visit_soon(&self, space: &SpaceName) {
+        lock(&self.feeds).due.insert(space.clone());
     }
 
     /// Runs a write, unless the host is closing.

@@ -50,7 +50,7 @@ impl Tenant {
         let feed = Arc::new(CachedFeed::passive(feed, |belief| {
             is_served(belief).then(|| belief.clone())
         }));
-        shared.keep_up(feed.clone());
+        shared.keep_up(&space.name, feed.clone());
         Ok(Self(Arc::new(Inner {
             space: space.passive(),
             feed,
@@ -76,7 +76,7 @@ impl Tenant {
         run: impl IntoIterator<Item = Observation, IntoIter: Clone>,
         episode: impl Fn(&str) -> Option<(SystemTime, String)>,
     ) -> Result<Report> {
-        self.0.shared.write(|| {
+        self.write(|| {
             // If the tombstones cannot be read, the report fails too, and counts that.
             let tombstones = self.0.space.tombstone_snapshot().unwrap_or_default();
             let mut index = lock(&self.0.tombstones);
@@ -163,7 +163,7 @@ impl Tenant {
         let citable = episodes
             .into_iter()
             .flat_map(|id| EpisodeId::new(id.as_ref()));
-        self.0.shared.write(|| {
+        self.write(|| {
             if !store.maintenance().retract_episodes(name, citable)? {
                 return Ok(false);
             }
@@ -182,6 +182,13 @@ impl Tenant {
     #[doc(hidden)]
     pub fn catch_up(&self) {
         self.0.feed.catch_up();
+    }
+
+    /// Runs a write, and leaves the rest to the upkeep if it fails.
+    fn write<T>(&self, write: impl FnOnce() -> Result<T>) -> Result<T> {
+        let result = self.0.shared.write(write);
+        self.0.shared.visit_soon(&self.0.space.name);
+        result
     }
 
     /// Adds the times of the episodes, a quote, and the suffix of the id.

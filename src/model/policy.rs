@@ -9,9 +9,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::ids::SpaceName;
-
-/// The most application spaces that a node replicates through any channel.
-pub const SPACES_MAX: usize = 1024;
+use super::ids::spaces::list_spaces;
 
 /// A way in which a space leaves this machine: see [`SavedSpaces::allows`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -136,8 +134,7 @@ impl fmt::Display for ServerLimits {
             None => {}
             Some([]) => parts.push("only added spaces".into()),
             Some(spaces) => {
-                let names: Vec<_> = spaces.iter().map(SpaceName::as_str).collect();
-                parts.push(format!("only the spaces {}", names.join(", ")));
+                parts.push(format!("only the spaces {}", list_spaces(spaces)));
             }
         }
         if !self.listen.is_empty() {

@@ -1,19 +1,20 @@
 //! Renders metrics in the `OpenMetrics` and Prometheus text exposition formats.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use super::reading::{FeedReading, Reading, is_only_alive};
+use super::reading::{Reading, is_only_alive};
+use super::spaces::{FeedReading, Spaces};
 use crate::writer::Latencies;
-use crate::{ConfiguredPeer, PeerStatus, SpacePlacement, SpaceStatus};
+use crate::{ConfiguredPeer, PeerStatus, SpaceName, SpacePlacement, SpaceStatus};
 
 /// Renders all metrics, in `OpenMetrics` format if `is_openmetrics` is set.
-pub(super) fn text(reading: &Reading, is_healthy: bool, is_openmetrics: bool) -> String {
-    let Reading {
-        status,
-        peers,
-        feeds,
-        ..
-    } = reading;
+pub(super) fn text(
+    reading: &Reading,
+    all: &Spaces,
+    is_healthy: bool,
+    is_openmetrics: bool,
+) -> String {
     let mut lines = Vec::new();
     // Appends one metric family. Names ending in `_total` are counters, and `OpenMetrics` omits
     // that suffix from the family name. Durations are histograms. Each row holds what follows the
@@ -36,7 +37,8 @@ pub(super) fn text(reading: &Reading, is_healthy: bool, is_openmetrics: bool) ->
     let space_labels = |space: &SpaceStatus| format!("space={}", quote(space.name.as_str()));
     let spaces = |value: fn(&SpaceStatus) -> u64| {
         let row = |space| format!("{{{}}} {}", space_labels(space), value(space));
-        status.spaces.iter().map(row).collect()
+        let statuses = all.statuses.values().map(|space| &space.status);
+        statuses.map(row).collect()
     };
 
     add(
@@ -52,12 +54,12 @@ pub(super) fn text(reading: &Reading, is_healthy: bool, is_openmetrics: bool) ->
     add(
         "replicas",
         "Reachable nodes that replicate the space, including this one if it does",
-        placement_rows(reading, |placement| placement.replicas),
+        placement_rows(all, |placement| placement.replicas),
     );
     add(
         "unreachable_replicas",
         "Unreachable nodes that are known to replicate the space",
-        placement_rows(reading, |placement| placement.unreachable),
+        placement_rows(all, |placement| placement.unreachable),
     );
     add(
         "events_total",
@@ -65,9 +67,9 @@ pub(super) fn text(reading: &Reading, is_healthy: bool, is_openmetrics: bool) ->
         spaces(|space| space.events),
     );
     add_node(reading, is_healthy, &mut add);
-    add_peers(peers, &mut add);
-    if !feeds.is_empty() {
-        add_feeds(feeds, add);
+    add_peers(&reading.peers, &mut add);
+    if !all.feeds.is_empty() {
+        add_feeds(&all.feeds, add);
     }
     lines.concat() + if is_openmetrics { "# EOF\n" } else { "" }
 }
@@ -228,13 +230,13 @@ fn add_peers(peers: &[PeerStatus], mut add: impl FnMut(&str, &str, Vec<String>))
 }
 
 /// Returns a row for each stored space whose placement is known.
-fn placement_rows(reading: &Reading, value: fn(&SpacePlacement) -> usize) -> Vec<String> {
-    let row = |space: &SpaceStatus| {
-        let placement = reading.placements.get(&space.name)?;
-        let name = quote(space.name.as_str());
+fn placement_rows(spaces: &Spaces, value: fn(&SpacePlacement) -> usize) -> Vec<String> {
+    let row = |space: &SpaceName| {
+        let placement = spaces.placements.get(space)?;
+        let name = quote(space.as_str());
         Some(format!("{{space={name}}} {}", value(placement)))
     };
-    reading.status.spaces.iter().filter_map(row).collect()
+    spaces.statuses.keys().filter_map(row).collect()
 }
 
 fn state_label(peer: &PeerStatus) -> String {
@@ -246,22 +248,25 @@ fn state_label(peer: &PeerStatus) -> String {
 }
 
 /// Passes the name, help text and rows of each metric family of cached feeds to `add`.
-fn add_feeds(feeds: &[FeedReading], mut add: impl FnMut(&str, &str, Vec<String>)) {
-    let label = |feed: &FeedReading| format!("space={}", quote(feed.space.as_str()));
+fn add_feeds(
+    feeds: &BTreeMap<SpaceName, FeedReading>,
+    mut add: impl FnMut(&str, &str, Vec<String>),
+) {
+    let label = |space: &SpaceName| format!("space={}", quote(space.as_str()));
     let each_feed = |value: fn(&FeedReading) -> u64| {
-        let row = |feed| format!("{{{}}} {}", label(feed), value(feed));
+        let row = |(space, feed)| format!("{{{}}} {}", label(space), value(feed));
         feeds.iter().map(row).collect()
     };
 
     let mut conflicts = Vec::new();
-    for feed in feeds {
+    for (space, feed) in feeds {
         for (kind, count) in [
             ("descriptions", feed.overlaps.descriptions),
             ("other_meaning", feed.overlaps.other_meaning),
             ("same_meaning", feed.overlaps.same_meaning),
             ("same_pattern", feed.overlaps.same_pattern),
         ] {
-            conflicts.push(format!("{{{},kind=\"{kind}\"}} {count}", label(feed)));
+            conflicts.push(format!("{{{},kind=\"{kind}\"}} {count}", label(space)));
         }
     }
 

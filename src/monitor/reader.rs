@@ -1,18 +1,22 @@
-//! Polls a store for a [`Reading`].
+//! Polls a store for a [`Reading`]. That takes time only for the spaces that have changed, unless
+//! another process has the store open.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
 
-use super::reading::{FeedReading, Reading};
+use super::reading::Reading;
+use super::spaces::{Changes, FeedReading, SpaceChanges, SpaceReading};
 use crate::model::Key;
 use crate::platform::free_space;
-use crate::process::{Call, NetworkCall, QuickStatus};
+use crate::process::{Call, NetworkCall, PlacementCursor, QuickStatus};
+use crate::store::ChangedSpaces;
 use crate::writer::{Result, unless_dropped};
 use crate::{
-    BeliefSummaries, Cursor, ErrorKind, Overlaps, Space, SpaceName, SpacePlacement, Store,
+    BeliefSummaries, Cursor, ErrorKind, Overlaps, Space, SpaceName, SpacePlacement, Status, Store,
 };
 
 /// The number of recent changes shown in the web UI. Also limits how many changes a poll reads,
@@ -23,6 +27,8 @@ pub const RECENT_CHANGES: usize = 12;
 const RECOUNT_FACTOR: u32 = 100;
 /// Limits that reuse, because a count may also have waited for the disk.
 const RECOUNT_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// A count is reused for this much longer while no space changes.
+const RECOUNT_PAUSE_IDLE: Duration = Duration::from_secs(10);
 /// A reading counts beliefs for this long, and the next one goes on with the other spaces. Loading
 /// many spaces must not make the store look unresponsive.
 const COUNT_TIME_MAX: Duration = Duration::from_secs(2);
@@ -30,6 +36,12 @@ const COUNT_TIME_MAX: Duration = Duration::from_secs(2);
 /// Polls a store, tracking its position in each space's change stream.
 pub struct Reader {
     store: Store,
+    changed_spaces: ChangedSpaces,
+    /// The position in the journal of the feeds' counters.
+    counted: u64,
+    placement: Option<PlacementCursor>,
+    /// The spaces that the next reading visits, even if they have not changed again.
+    due: BTreeSet<SpaceName>,
     /// The change cursor of each space. `None` before the first reading.
     cursors: Option<BTreeMap<SpaceName, Cursor>>,
     pub lists_changes: bool,
@@ -37,6 +49,8 @@ pub struct Reader {
     counts: BTreeMap<SpaceName, BeliefCounts>,
     unfinished_erasures: Option<usize>,
     recount_erasures_at: Instant,
+    /// Whether any space has changed since the erasures were counted.
+    has_stale_erasures: bool,
 }
 
 #[derive(Default)]
@@ -66,25 +80,37 @@ impl Reader {
     pub fn new(store: Store) -> Self {
         Self {
             store,
+            changed_spaces: ChangedSpaces::default(),
+            counted: 0,
+            placement: None,
+            due: BTreeSet::new(),
             cursors: None,
             lists_changes: true,
             counts: BTreeMap::new(),
             unfinished_erasures: None,
             recount_erasures_at: Instant::now(),
+            has_stale_erasures: true,
         }
     }
 
     pub fn read(&mut self) -> Result<Reading> {
-        let QuickStatus {
-            status,
-            unknown_roots,
-        } = self.store.quick_status()?;
+        let changed = self.changed_spaces.read(&self.store);
+        let is_whole = changed.is_none();
+        self.has_stale_erasures |= changed.as_ref().is_none_or(|spaces| !spaces.is_empty());
+        self.due.extend(changed.into_iter().flatten());
+        if is_whole {
+            self.counted = 0;
+        }
+        self.due
+            .extend(self.store.counted_spaces(&mut self.counted));
+
+        let (status, statuses) = self.read_statuses(is_whole)?;
         let (mut peers, is_connected) = match self.store.cluster().peers() {
             Err(error) if error.kind() == ErrorKind::NotConnected => (Vec::new(), false),
             peers => (peers?, true),
         };
         peers.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
-        let placements = self.read_placements()?;
+        let (placements, placement) = self.read_placements()?;
         let configured_peers = if_available(self.store.cluster().configured_peers())?;
         let settings_problem = if_available(self.store.network(&NetworkCall::settings_problem()))?;
         let commit_latencies = if_available(self.store.call(&Call::commit_latencies()).map(Some))?;
@@ -93,38 +119,80 @@ impl Reader {
             .as_ref()
             .and_then(|folder| free_space(folder).ok());
 
-        // Skip local-only and internal spaces (names that start with a dot), such as feed state.
-        let names = status.spaces.iter().map(|space| &space.name);
-        let names: Vec<_> = names.filter(|name| !name.is_local()).collect();
         let changes = if self.lists_changes {
-            self.read_all_changes(&names)?
+            self.read_all_changes(&statuses)?
         } else {
             Vec::new()
         };
-        let feeds = self.read_feeds()?;
+        let (feeds, mut unfinished) = self.read_feeds(is_whole)?;
+        for (name, space) in &statuses.entries {
+            // A root can become known without a change.
+            if matches!(space, Some(space) if !space.has_root) {
+                unfinished.insert(name.clone());
+            }
+        }
+        let space_numbers = self.store.local().map(|local| local.writer.space_numbers());
 
-        Ok(Reading {
+        let reading = Reading {
             is_connected,
             settings_problem,
             damage: self.store.maintenance().known_damage()?,
             withholds_beliefs: self.store.withholds_beliefs()?,
             status,
-            unknown_roots,
+            spaces: SpaceChanges {
+                statuses,
+                placements,
+                feeds,
+            },
+            space_numbers: space_numbers.and_then(Result::ok).unwrap_or(0),
             peers,
             configured_peers,
-            placements,
             stranded: if_available(self.store.network(&NetworkCall::stranded_spaces()))?,
-            feeds,
             free_bytes,
             commit_latencies,
             unfinished_erasures: self.count_unfinished_erasures(),
             changes,
-        })
+        };
+        // After an error, the next reading has to find the same changes.
+        self.due = unfinished;
+        self.placement = placement;
+        Ok(reading)
+    }
+
+    /// Reads the status of the store, and that of the due spaces or of all.
+    fn read_statuses(&self, is_whole: bool) -> Result<(Status, Changes<SpaceReading>)> {
+        let QuickStatus {
+            mut status,
+            unknown_roots,
+        } = if is_whole {
+            self.store.quick_status()?
+        } else {
+            self.store.quick_status_of(&self.due)?
+        };
+
+        let mut changes = Changes::new(is_whole);
+        let due = self.due.iter().cloned();
+        changes.entries.extend(due.map(|name| (name, None)));
+        for status in mem::take(&mut status.spaces) {
+            let name = status.name.clone();
+            let has_root = !unknown_roots.contains(&name);
+            changes
+                .entries
+                .insert(name, Some(SpaceReading { status, has_root }));
+        }
+        Ok((status, changes))
     }
 
     fn count_unfinished_erasures(&mut self) -> Option<usize> {
         let start = Instant::now();
-        if start >= self.recount_erasures_at {
+        // Without a change, only the expiry of a request or a stray file makes a difference.
+        let delay = if self.has_stale_erasures {
+            Duration::ZERO
+        } else {
+            RECOUNT_PAUSE_IDLE
+        };
+        if start >= self.recount_erasures_at + delay {
+            self.has_stale_erasures = false;
             // The store logs an unreadable request, which must not hide the other metrics.
             let requests = self.store.call(&Call::erasure_progress()).ok();
             let strays = self.store.maintenance().stray_files().ok();
@@ -138,52 +206,72 @@ impl Reader {
         self.unfinished_erasures
     }
 
-    /// Reads the spaces that have a cached feed. The beliefs of the others may not be in memory.
-    fn read_feeds(&mut self) -> Result<Vec<FeedReading>> {
-        let mut all = Vec::from_iter(self.store.all_feed_counters());
-        all.retain(|(name, _)| !name.is_local());
-        all.sort_by_cached_key(|(name, _)| self.counts.get(name)?.checked_at);
+    /// Reads the due spaces that have a cached feed. The beliefs of the others may not be in
+    /// memory. Also returns the spaces that need another visit.
+    fn read_feeds(
+        &mut self,
+        is_whole: bool,
+    ) -> Result<(Changes<FeedReading>, BTreeSet<SpaceName>)> {
+        let counters = |name| Some((name, self.store.feed_counters(name)?));
+        let due = self.due.iter().filter(|name| !name.is_local());
+        let mut due: Vec<_> = due.filter_map(counters).collect();
+        due.sort_by_cached_key(|(name, _)| self.counts.get(*name)?.checked_at);
 
         let start = Instant::now();
-        let mut feeds = Vec::new();
-        for (name, counters) in all {
+        let mut feeds = Changes::new(is_whole);
+        let mut unfinished = BTreeSet::new();
+        for (name, counters) in due {
             let space = self.store.handle_of(name.clone()).passive();
             let counts = self.counts.entry(name.clone()).or_default();
             let mut read = || {
                 // A new tenant has counters before it has a space.
                 if !space.exists()? {
-                    return self.store.check_not_dropping(&name).map(|()| false);
+                    return self.store.check_not_dropping(name).map(|()| false);
                 }
                 if start.elapsed() < COUNT_TIME_MAX && !space.is_storing_new_patterns() {
                     counts.update(&space)?;
+                } else {
+                    unfinished.insert(name.clone());
                 }
                 space.call(Call::awaits_tombstones)
             };
-            if let Some(awaits_tombstones) = unless_dropped(read())? {
-                feeds.push(FeedReading {
-                    space: name,
-                    counters,
-                    beliefs: counts.beliefs,
-                    awaits_tombstones,
-                    overlaps: counts.overlaps,
-                });
+            let awaits_tombstones = unless_dropped(read())?;
+            if awaits_tombstones == Some(true) {
+                unfinished.insert(name.clone());
             }
+            let feed = awaits_tombstones.map(|awaits_tombstones| FeedReading {
+                counters,
+                beliefs: counts.beliefs,
+                awaits_tombstones,
+                overlaps: counts.overlaps,
+            });
+            feeds.entries.insert(name.clone(), feed);
         }
-        feeds.sort_by(|a, b| a.space.cmp(&b.space));
-        Ok(feeds)
+        Ok((feeds, unfinished))
     }
 
-    fn read_placements(&self) -> Result<BTreeMap<SpaceName, SpacePlacement>> {
-        let placements = if_available(self.store.cluster().placement())?;
-        let entry = |placement: SpacePlacement| (placement.space.clone(), placement);
-        Ok(placements.into_iter().map(entry).collect())
+    /// Also returns the cursor for the next reading.
+    fn read_placements(&self) -> Result<(Changes<SpacePlacement>, Option<PlacementCursor>)> {
+        let call = NetworkCall::placement_changes(self.placement);
+        let (placements, is_whole, cursor) =
+            match if_available(self.store.network(&call).map(Some))? {
+                Some(changes) => (changes.placements, changes.is_whole, Some(changes.cursor)),
+                None => (if_available(self.store.cluster().placement())?, true, None),
+            };
+        let entry = |placement: SpacePlacement| (placement.space.clone(), Some(placement));
+        let entries = placements.into_iter().map(entry).collect();
+        Ok((Changes { is_whole, entries }, cursor))
     }
 
-    /// Returns the changes since the previous reading.
-    fn read_all_changes(&mut self, names: &[&SpaceName]) -> Result<Vec<Value>> {
+    /// Returns the changes to patterns since the previous reading.
+    fn read_all_changes(&mut self, statuses: &Changes<SpaceReading>) -> Result<Vec<Value>> {
         let mut changes = Vec::new();
         let mut cursors = BTreeMap::new();
-        for &name in names {
+        for (name, status) in &statuses.entries {
+            // Skip local-only and internal spaces, such as the state of feeds.
+            if name.is_local() || status.is_none() {
+                continue;
+            }
             let space = self.store.handle_of(name.clone());
             let cursor = match &self.cursors {
                 None => space.cursor(),
@@ -192,7 +280,7 @@ impl Reader {
             };
             cursors.extend(unless_dropped(cursor)?.map(|cursor| (space.name, cursor)));
         }
-        self.cursors = Some(cursors);
+        self.cursors.get_or_insert_default().extend(cursors);
         Ok(changes)
     }
 }

@@ -1,14 +1,12 @@
 //! What one poll of a store has found, from which the status and the metrics are rendered.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use super::spaces::SpaceChanges;
 use crate::writer::Latencies;
-use crate::{
-    ConfiguredPeer, FeedCounters, Overlaps, PeerState, PeerStatus, SpaceName, SpacePlacement,
-    Status,
-};
+use crate::{ConfiguredPeer, PeerState, PeerStatus, SpaceName, Status};
 
 /// The result of polling the store once.
 pub struct Reading {
@@ -17,19 +15,18 @@ pub struct Reading {
     pub settings_problem: Option<String>,
     /// Whether readers get no beliefs, because the store has yet to sync with a configured peer.
     pub withholds_beliefs: bool,
+    /// The status of the store, without its spaces.
     pub status: Status,
+    pub spaces: SpaceChanges,
+    /// How many of the log's space numbers are taken, or 0 if another process has the store open.
+    pub space_numbers: usize,
     /// Descriptions of the damage to the log and to internal spaces.
     pub damage: Vec<String>,
-    /// The spaces whose root in `status` has not been computed.
-    pub unknown_roots: BTreeSet<SpaceName>,
     pub peers: Vec<PeerStatus>,
-    /// Like `placements`, this may be empty because it is unknown.
-    pub configured_peers: Vec<ConfiguredPeer>,
     /// Empty if the store is not connected, or is open in a process of an older version.
-    pub placements: BTreeMap<SpaceName, SpacePlacement>,
+    pub configured_peers: Vec<ConfiguredPeer>,
     /// The spaces that should replicate and do not, each with the limit that prevents it.
     pub stranded: BTreeMap<SpaceName, Option<String>>,
-    pub feeds: Vec<FeedReading>,
     /// `None` for a store in memory, or if the file system does not tell.
     pub free_bytes: Option<u64>,
     /// `None` if the store is open in a process of an older version.
@@ -38,16 +35,6 @@ pub struct Reading {
     pub unfinished_erasures: Option<usize>,
     /// Changes since the previous reading, oldest first.
     pub changes: Vec<Value>,
-}
-
-/// The metrics of a space that has a cached feed.
-pub struct FeedReading {
-    pub space: SpaceName,
-    pub counters: FeedCounters,
-    pub beliefs: usize,
-    /// Whether the feed shows nothing until a peer has sent the removals back.
-    pub awaits_tombstones: bool,
-    pub overlaps: Overlaps,
 }
 
 /// Whether all that is known about a peer is that it is running. Its heartbeats are relayed, and

@@ -21,8 +21,8 @@ use super::log_filter::LogFilter;
 use super::persist::Files;
 use super::proto::links::address::{is_dialable, remember};
 use super::proto::{
-    CallId, ClusterKey, Command, Input, Now, Output, Response, Setup, SharedTicket, State,
-    StoredSpaces, TICK, Ticket,
+    CallId, ClusterKey, Command, Input, Now, Output, Response, Setup, SharedTicket, SpaceState,
+    State, StoredSpaces, TICK, Ticket,
 };
 use super::request::{Query, Reply, Request};
 use super::settings::{Settings, parse_addresses};
@@ -32,7 +32,7 @@ use super::transport::{
 use crate::model::codec::encode_fields;
 use crate::model::{ReplicaId, ServerLimits};
 use crate::process::Local;
-use crate::writer::{Own, Result, Writer};
+use crate::writer::{JournalCursor, Own, Result, Writer};
 
 /// How long a clone waits after it has failed to take new ids, for example on a full disk.
 const SEPARATION_RETRY: Duration = Duration::from_secs(10);
@@ -130,8 +130,8 @@ struct Driver {
     jobs: Jobs,
     files: Files,
     writer: Writer,
-    /// The [`Writer::spaces_version`] of the spaces that the state machine knows about.
-    spaces_version: u64,
+    /// The state machine knows the changes to the store's spaces up to here.
+    cursor: JournalCursor,
     /// The callers of unanswered commands.
     replies: BTreeMap<CallId, Reply>,
     next_call: u64,
@@ -175,7 +175,7 @@ impl Driver {
 
         // The transport subscribes to commits, so no space that is created later goes unnoticed.
         let transport = Transport::new(settings, identity, key.clone(), writer.clone())?;
-        let spaces_version = writer.spaces_version();
+        let mut cursor = JournalCursor::default();
         let setup = Setup {
             id,
             replica: writer.id(),
@@ -183,7 +183,7 @@ impl Driver {
             key,
             entry_points: settings.peers.clone(),
             space_filter: settings.spaces.clone(),
-            stored_spaces: stored_spaces(writer),
+            stored_spaces: changed_spaces(writer, &mut cursor),
             saved,
             seed: getrandom::u64().map_err(cannot_start)?,
             disabled: None,
@@ -200,7 +200,7 @@ impl Driver {
             jobs: Jobs::new(writer.clone(), id),
             files: files.clone(),
             writer: writer.clone(),
-            spaces_version,
+            cursor,
             replies: BTreeMap::new(),
             next_call: 0,
             yielded_name: named.filter(|replica| *replica != writer.id()),
@@ -236,6 +236,7 @@ impl Driver {
         requests: &mut UnboundedReceiver<(Request, Reply)>,
         log_filter: &mut LogFilter,
     ) -> Option<Restart> {
+        self.update_spaces();
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
@@ -280,10 +281,9 @@ impl Driver {
     }
 
     fn update_spaces(&mut self) {
-        let version = self.writer.spaces_version();
-        if version != self.spaces_version {
-            self.spaces_version = version;
-            self.handle(Input::StoredSpaces(stored_spaces(&self.writer)));
+        let changes = changed_spaces(&self.writer, &mut self.cursor);
+        if !changes.is_empty() {
+            self.handle(Input::StoredSpaces(changes));
         }
     }
 
@@ -406,13 +406,14 @@ impl Driver {
             Query::ReplicaNames => encoded(&state.replica_names()),
             Query::SpaceFilter => encoded(&state.space_filter()),
             Query::Placement => encoded(&state.placement(now())),
+            Query::PlacementChanges(cursor) => encoded(&state.placement_changes(cursor, now())),
             Query::Addresses => encoded(&self.transport.addresses()),
             Query::Invite(addresses) => encoded(&self.ticket(addresses)?),
             Query::Peers => encoded(&state.peers(now())),
             Query::ConfiguredPeers => encoded(&state.configured_peers(now())),
             Query::IsAnswering(name) => encoded(&state.is_answering(&name, now())),
             Query::ReplacedPeers => encoded(&state.replaced_peers()),
-            Query::StrandedSpaces => encoded(&state.stranded_spaces(now())),
+            Query::StrandedSpaces => encoded(&state.stranded_spaces()),
             Query::KeepsLocal(space) => encoded(&state.keeps_local(&space, now())),
             Query::FindPeer(text) => encoded(&state.find_peer(&text)?),
             Query::Admission => encoded(&state.rules().admission),
@@ -455,13 +456,19 @@ impl Driver {
     }
 }
 
-fn stored_spaces(writer: &Writer) -> StoredSpaces {
-    StoredSpaces {
-        existing: writer.spaces(),
-        unused: writer.unused_spaces(),
-        empty: writer.empty_spaces().into_iter().collect(),
-        dropped: writer.dropped_spaces().into_iter().collect(),
-    }
+fn changed_spaces(writer: &Writer, cursor: &mut JournalCursor) -> StoredSpaces {
+    let with_state = |space| {
+        let state = match writer.space(&space) {
+            _ if writer.is_dropped(&space) => SpaceState::Dropped,
+            None => SpaceState::Missing,
+            Some(view) if view.is_unused => SpaceState::Blank,
+            Some(view) if view.patterns == 0 => SpaceState::Empty,
+            Some(_) => SpaceState::Filled,
+        };
+        (space, state)
+    };
+    let changed = writer.changed_spaces(cursor);
+    changed.into_iter().map(with_state).collect()
 }
 
 fn now() -> Now {

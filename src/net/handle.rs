@@ -174,6 +174,7 @@ impl Handle {
             NetworkCall::Replicas => query(Query::ReplicaNames),
             NetworkCall::SpaceFilter => query(Query::SpaceFilter),
             NetworkCall::Placement => query(Query::Placement),
+            NetworkCall::PlacementChanges(cursor) => query(Query::PlacementChanges(cursor)),
             NetworkCall::Addresses => query(Query::Addresses),
             NetworkCall::Invite(addresses) => {
                 let ticket = query(Query::Invite(parse_addresses(&addresses)?))?;

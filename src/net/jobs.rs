@@ -180,11 +180,7 @@ impl Jobs {
         let done = self.report(JobResult::ShareErasures);
         let spawned = thread::Builder::new()
             .name("consilience-share".into())
-            .spawn(move || {
-                let shared = erasure::share(&mut &writer, &list, &own_id);
-                let requests = shared.and_then(|()| erasure::current(&mut &writer));
-                done(requests.map(|requests| erasure::ErasedSpaces::of(&requests)));
-            });
+            .spawn(move || done(erasure::share(&mut &writer, &list, &own_id)));
         match spawned {
             Ok(thread) => self.sharer = Some(thread),
             Err(error) => return Some(JobResult::ShareErasures(Err(error.into()))),

@@ -38,7 +38,7 @@ pub use self::context::Safeguard;
 pub use self::ids::{CallId, ConnectionId, DialId};
 pub use self::input::{
     Attempt, Command, Connected, ControlLevel, Counterpart, Encounter, Input, JobResult,
-    MemberList, Polled, PullResult, Pulled, StoredSpaces, Transfer,
+    MemberList, Polled, PullResult, Pulled, SpaceState, StoredSpaces, Transfer,
 };
 pub use self::membership::key::{ClusterKey, Keys};
 pub use self::membership::members::MEMBERS_MAX;
@@ -49,10 +49,12 @@ pub use self::saved::Saved;
 #[cfg(feature = "internals")]
 pub use self::saved::SavedPeer;
 pub use self::state::{State, TICK};
-pub use self::sync::journal::{Journal, Tracker};
-pub use self::sync::offer::withhold_from_earlier;
+#[cfg(feature = "internals")]
+pub use self::sync::offer::OfferUpdate;
+pub use self::sync::offer::{OfferReceiver, OfferSender, Offered};
 pub use self::sync::progress::Comparison;
 #[cfg(test)]
 pub use self::sync::topics::SUBSCRIBED_MAX;
 pub use self::sync::topics::{Subscription, Topic};
+pub use self::sync::tracker::Tracker;
 pub use self::time::Now;

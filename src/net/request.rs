@@ -6,6 +6,7 @@ use libp2p::{Multiaddr, PeerId};
 
 use super::proto::Command;
 use crate::model::SpaceName;
+use crate::process::PlacementCursor;
 use crate::writer::Result;
 
 /// Receives the encoded response. The caller may have stopped waiting for it.
@@ -34,6 +35,7 @@ pub enum Query {
     ReplicaNames,
     SpaceFilter,
     Placement,
+    PlacementChanges(Option<PlacementCursor>),
     Addresses,
     /// Creates a ticket with these addresses, or with the announced ones if there are none.
     Invite(Vec<Multiaddr>),

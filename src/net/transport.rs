@@ -61,7 +61,7 @@ use super::proto::{Action, ClusterKey, Input, Keys, State};
 use super::settings::Settings;
 use crate::writer::{Result, Writer};
 
-/// The most reports that stream tasks can queue. The largest is a list of spaces, of 600 KiB.
+/// The most reports that stream tasks can queue. The largest is a list of spaces, of 4 MiB.
 const REPORTS_MAX: usize = 64;
 /// Starting to listen normally takes a few milliseconds.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -258,8 +258,7 @@ impl Transport {
         match action {
             Action::SetKeys(keys) => drop(self.keys.send_replace(keys)),
             Action::SetRules(rules) => swarm.behaviour_mut().gate.rules = rules,
-            Action::SetHello(hello) => drop(self.shared.hello.send_replace(hello)),
-            Action::AllowPulls(spaces) => drop(self.shared.unlisted.send_replace(spaces)),
+            Action::Offer(update) => self.shared.offered.send_modify(|all| all.update(update)),
             Action::Subscribe(subscription) => {
                 let gossipsub = swarm.behaviour_mut().gossip.as_mut();
                 self.gossip
@@ -270,6 +269,7 @@ impl Transport {
             Action::Disconnect(peer) => self.disconnect(peer),
             Action::OpenLink(peer) => self.links.open(peer),
             Action::CloseLink(peer) => self.links.close(&peer),
+            Action::CloseStream(peer, stream) => self.links.close_stream(&peer, stream),
             Action::Greet(peer) => {
                 let control = swarm.behaviour().streams.new_control();
                 self.tasks

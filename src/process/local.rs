@@ -334,10 +334,15 @@ impl Local {
             .with_roots(|space| self.writer.totals(space))
     }
 
-    /// Reads all spaces in one job, because each job can wait for a commit.
     pub fn quick_status(&self) -> Result<QuickStatus> {
+        self.quick_status_of(BTreeSet::from_iter(self.spaces()))
+    }
+
+    /// Like [`Local::quick_status`], for only these spaces and those that have lost patterns. Reads
+    /// them in one job, because each job can wait for a commit.
+    pub fn quick_status_of(&self, mut names: BTreeSet<SpaceName>) -> Result<QuickStatus> {
         self.writer.commits()?;
-        let mut names = BTreeSet::from_iter(self.spaces());
+        names.retain(|name| !name.is_hidden());
         names.extend(self.writer.spaces_with_losses());
         let all = self
             .writer
@@ -465,7 +470,7 @@ impl Local {
             NetworkCall::MergeSharedKey(key) => return self.merge_shared_key(key),
             // A forced drop needs no network, so undoing it needs none either.
             NetworkCall::AddSpace(space)
-                if self.network().is_none() && self.writer.dropped_spaces().contains(space) =>
+                if self.network().is_none() && self.writer.is_dropped(space) =>
             {
                 self.check_writable()?;
                 self.writer.add_space_and_wait(space.clone())?;

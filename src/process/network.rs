@@ -109,6 +109,25 @@ network_calls! {
     stranded_spaces = StrandedSpaces -> BTreeMap<SpaceName, Option<String>>, Read, SHORT;
     /// Whether this node knows of other nodes, but does not replicate the space.
     keeps_local = KeepsLocal(space: SpaceName) -> bool, Read, SHORT;
+    /// Like `Placement`, but may leave out the spaces that have not changed after the cursor.
+    placement_changes = PlacementChanges(cursor: Option<PlacementCursor>) -> PlacementChanges, Read, SHORT;
+}
+
+/// A position in the changes to the placement of a node's spaces.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct PlacementCursor {
+    /// Differs after anything that may concern all spaces, such as the failure of a peer.
+    pub epoch: u64,
+    pub change: u64,
+}
+
+/// The placement of the spaces that have changed after a cursor.
+#[derive(Serialize, Deserialize)]
+pub struct PlacementChanges {
+    pub placements: Vec<SpacePlacement>,
+    /// Whether these are all spaces.
+    pub is_whole: bool,
+    pub cursor: PlacementCursor,
 }
 
 impl NetworkCall {
@@ -298,8 +317,7 @@ pub struct SpacePlacement {
 pub enum PlacementState {
     /// The space is synced with other nodes.
     Replicated,
-    /// The space stays on this node, because it is paused, the configuration does not list it, or
-    /// the node already replicates 1,024 other spaces.
+    /// The space stays on this node, because it is paused or the configuration does not list it.
     NotReplicated,
     /// A drop is waiting for another node to take over. Writes fail in the meantime.
     Dropping,

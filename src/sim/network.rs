@@ -6,8 +6,9 @@
 //! once the faults end. In a [`Scenario`] every node replicates all spaces, and in a
 //! [`Rebalancing`] each has its own set.
 //!
-//! Not simulated: mDNS, address changes, clock jumps, older versions, hostile peers, paused spaces,
-//! erasure requests, catch-ups, and the loss of gossip subscriptions.
+//! Not simulated: mDNS, address changes, clock jumps, hostile peers, paused spaces, erasure
+//! requests, catch-ups, and the loss of gossip subscriptions. A node of an earlier version differs
+//! only in its streams.
 
 mod calls;
 mod checks;
@@ -21,6 +22,7 @@ mod history;
 mod ledger;
 mod machine;
 mod moves;
+mod offers;
 mod rebalancing;
 mod store;
 mod streams;
@@ -36,6 +38,7 @@ use self::calls::Call;
 use self::history::Faults;
 use self::ledger::Ledger;
 use self::machine::{Machine, Process};
+use self::offers::Newcomer;
 pub use self::rebalancing::{PlantedBug, Rebalancing, Report};
 use self::timeline::Timeline;
 pub use self::traffic::{Cost, Workload};
@@ -89,6 +92,8 @@ struct Simulation {
     banned: Vec<usize>,
     /// Empty unless the run is a [`Rebalancing`].
     ledger: Ledger,
+    /// The node whose first sync has yet to be checked.
+    newcomer: Option<Newcomer>,
     /// The most connections that any node has had.
     highest_degree: usize,
     cost: Cost,
@@ -111,6 +116,7 @@ impl Simulation {
             calls: BTreeMap::new(),
             banned: Vec::new(),
             ledger: Ledger::default(),
+            newcomer: None,
             highest_degree: 0,
             cost: Cost::default(),
             last_id: 0,

@@ -61,6 +61,8 @@ pub struct Disk {
     pub(super) log: Log,
     pub(super) reader: Reader,
     pub(super) spaces: BTreeMap<u16, Space>,
+    /// The number of each of `spaces`.
+    numbers: BTreeMap<SpaceName, u16>,
     /// The highest space number seen in the records scanned on open.
     highest_space: Option<u16>,
     drops: Drops,
@@ -209,6 +211,7 @@ impl Disk {
                 is_index_incomplete: false,
             },
             spaces: BTreeMap::new(),
+            numbers: BTreeMap::new(),
             highest_space: None,
             drops: Drops::default(),
             free_numbers: BTreeSet::new(),
@@ -324,6 +327,7 @@ impl Disk {
     /// empty, and from the rest of the log.
     fn load(&mut self, position: Option<Position>) -> io::Result<()> {
         self.spaces.clear();
+        self.numbers.clear();
         self.unindexed = 0;
         self.has_blocks = self.reader.index.get(HAS_BLOCKS)?.is_some();
 
@@ -377,6 +381,7 @@ impl Disk {
         self.find_missing_tails(from)?;
         self.scan_unindexed(from)?;
         self.apply_drops(&indexed_drops)?;
+        self.index_names();
         self.update_complete_from(self.log.start())
     }
 
@@ -505,7 +510,7 @@ impl Disk {
 
     /// The number of the space with this name. Creates the space if it is missing.
     pub(super) fn space_number(&mut self, name: &SpaceName) -> io::Result<u16> {
-        if let Some((number, _)) = self.spaces.iter().find(|(_, space)| space.name == *name) {
+        if let Some(number) = self.numbers.get(name) {
             return Ok(*number);
         }
 
@@ -519,9 +524,23 @@ impl Disk {
         self.is_end_marked = false;
         space.append_start(number, &mut self.log)?;
         self.spaces.insert(number, space);
+        self.numbers.insert(name.clone(), number);
         self.drops.dropped.remove(name);
         self.save_space(number);
         Ok(number)
+    }
+
+    /// Call this after spaces were loaded or removed.
+    fn index_names(&mut self) {
+        let spaces = self.spaces.iter().rev();
+        self.numbers = spaces
+            .map(|(number, space)| (space.name.clone(), *number))
+            .collect();
+    }
+
+    /// How many space numbers are taken, including those of dropped spaces that may have records.
+    pub fn space_numbers(&self) -> usize {
+        self.spaces.len() + self.drops.retired.len()
     }
 
     /// Picks the number for a new space. It never occurs in the log, because the records of a
@@ -565,6 +584,7 @@ impl Disk {
         }
         self.spaces
             .retain(|number, _| !record.retired.contains_key(number));
+        self.index_names();
         let numbers = record.retired.keys().copied().collect();
         record.dropped.insert(name.clone(), dropped);
         record.append_to(&mut self.log)?;

@@ -4,7 +4,7 @@ pub mod cached;
 mod drops;
 mod first_sync;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 use std::thread;
@@ -18,7 +18,7 @@ use crate::process::{
     Access, Call, Capability, Claim, Effect, Local, NetworkRequest, QuickStatus, Request, Status,
     no_network,
 };
-use crate::writer::{Error, ErrorKind, Result, lock};
+use crate::writer::{Error, ErrorKind, Journal, Result, lock};
 
 /// Whether a handle may change the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,6 +52,8 @@ struct Inner {
     on_reopen: Mutex<Option<OpenCallback>>,
     views: Arc<Views>,
     feed_counters: Mutex<BTreeMap<SpaceName, FeedCounters>>,
+    /// The changes to `feed_counters`.
+    counted: Mutex<Journal>,
     first_sync: Mutex<FirstSync>,
 }
 
@@ -91,6 +93,7 @@ impl Store {
             on_reopen: Mutex::default(),
             views,
             feed_counters: Mutex::default(),
+            counted: Mutex::default(),
             first_sync: Mutex::default(),
         });
 
@@ -215,8 +218,9 @@ impl Store {
         lock(&self.0.feed_counters).get(space).copied()
     }
 
-    pub(crate) fn all_feed_counters(&self) -> BTreeMap<SpaceName, FeedCounters> {
-        lock(&self.0.feed_counters).clone()
+    /// Returns the spaces whose counters have changed at or after `cursor`, and advances that.
+    pub(crate) fn counted_spaces(&self, cursor: &mut u64) -> Vec<SpaceName> {
+        lock(&self.0.counted).read(cursor)
     }
 
     /// Changes the counters of a space, which start at zero.
@@ -226,6 +230,7 @@ impl Store {
                 .entry(space.clone())
                 .or_default(),
         );
+        lock(&self.0.counted).record(space);
     }
 
     /// Returns the local store if this process has it open.
@@ -302,9 +307,24 @@ impl Store {
 
     /// Like [`Store::status`], without the roots for which large patterns would have to be read.
     pub(crate) fn quick_status(&self) -> Result<QuickStatus> {
-        let mut quick = self.call(&Call::quick_status())?;
+        Ok(self.with_mode(self.call(&Call::quick_status())?))
+    }
+
+    /// Like [`Store::quick_status`], but may leave out all other spaces than `names`.
+    pub(crate) fn quick_status_of(&self, names: &BTreeSet<SpaceName>) -> Result<QuickStatus> {
+        match self
+            .local()
+            .map(|local| local.quick_status_of(names.clone()))
+        {
+            Some(Err(error)) if error.is_store_closed() => self.quick_status(),
+            Some(quick) => Ok(self.with_mode(quick?)),
+            None => self.quick_status(),
+        }
+    }
+
+    fn with_mode(&self, mut quick: QuickStatus) -> QuickStatus {
         quick.status.is_read_only |= self.0.mode == Mode::ReadOnly;
-        Ok(quick)
+        quick
     }
 
     /// Runs a call in the process that has the store open, which may be this one.

@@ -307,6 +307,15 @@ impl Space {
         }
     }
 
+    /// Like [`Space::apply_deletions`], and returns whether that has succeeded.
+    pub(crate) fn try_apply_deletions(&self) -> bool {
+        let has_failed = |local: &Local| Ok(local.retractor.has_failed(&self.name));
+        matches!(
+            self.read_locally(Shows::ids, has_failed),
+            None | Some(Ok(false))
+        )
+    }
+
     /// Whether the space exists. Never waits for the writer thread.
     pub(crate) fn exists(&self) -> Result<bool> {
         match self.store.local() {

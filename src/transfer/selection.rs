@@ -17,7 +17,7 @@ use super::Loaded;
 use super::parse::{Dump, read_all};
 use super::restore::Restorable;
 use super::spool::Spool;
-use crate::model::{Pattern, PatternId, SpaceName, Versions};
+use crate::model::{Pattern, PatternId, SpaceName, Versions, list_spaces};
 use crate::process::Call;
 use crate::replica::Stored;
 use crate::store::{self, Store};
@@ -117,7 +117,7 @@ fn source_of(name: &str, dumps: &[Dump]) -> Result<String> {
     match replicated.first() {
         _ if dumps.iter().any(|dump| dump.from == name) => Ok(name.into()),
         Some(_) if replicated.len() > 1 => {
-            let available = Vec::from_iter(replicated).join(", ");
+            let available = list_spaces(replicated);
             let message = format!("no space \"{name}\" in the dump (it has: {available})");
             Err(Error::new(ErrorKind::NotFound, message))
         }

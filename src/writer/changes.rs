@@ -8,6 +8,8 @@
 //! began, readers wait for the merge, so that every kind of read shows that write.
 
 mod growth;
+pub(super) mod journal;
+pub(super) mod spaces;
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -52,16 +52,16 @@ impl Writer {
         let of_log = self.inspect_store(|writer| Ok(lock(&writer.disk).describe_damage()?))?;
         let mut found = Vec::from_iter(of_log);
 
-        let names = self.spaces();
         let mut damaged = self.spaces_with_losses();
         damaged.retain(|name| name.is_hidden() || name.feed_target().is_some());
         let owners: BTreeMap<_, _> = if damaged.is_empty() {
             BTreeMap::new()
         } else {
-            names.iter().map(|name| (space_of(name), name)).collect()
+            let names = self.spaces().into_iter();
+            names.map(|name| (space_of(&name), name)).collect()
         };
         for name in damaged {
-            let content = internal_content(&name, owners.get(&name).copied());
+            let content = internal_content(&name, owners.get(&name));
             found.push(format!("the internal space {name} may have lost {content}"));
         }
         Ok(found)
@@ -78,9 +78,8 @@ impl Writer {
 
     /// The spaces that have lost patterns, including internal ones.
     pub fn spaces_with_losses(&self) -> Vec<SpaceName> {
-        let views = lock(&self.shared.spaces);
-        let damaged = views.iter().filter(|(_, view)| !view.lost.is_empty());
-        damaged.map(|(name, _)| name.clone()).collect()
+        let damaged = lock(&self.shared.spaces_with_losses);
+        damaged.iter().cloned().collect()
     }
 
     /// Fails if a pattern refers to contents that the log never had. Reads only the index.

@@ -13,7 +13,6 @@
 //! would otherwise adopt a version vector without its patterns.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 
 use super::error::{Error, ErrorKind, ErrorReason, Result};
 use super::handle::Writer;
@@ -37,28 +36,9 @@ impl Writer {
         restrictions.dropped.names.iter().cloned().collect()
     }
 
-    /// The spaces without events or tombstones. Only complete once [`Writer::commits`] has
-    /// returned.
-    pub fn unused_spaces(&self) -> Vec<SpaceName> {
-        let views = lock(&self.shared.spaces);
-        let unused = views.iter().filter(|(name, view)| {
-            view.is_unused && views.get(&space_of(name)).is_none_or(|view| view.is_unused)
-        });
-        unused.map(|(name, _)| name.clone()).collect()
-    }
-
-    /// The spaces without patterns. Only correct once [`Writer::commits`] has returned.
-    pub fn empty_spaces(&self) -> Vec<SpaceName> {
-        let views = lock(&self.shared.spaces);
-        let empty = views.iter().filter(|(_, view)| view.patterns == 0);
-        empty.map(|(name, _)| name.clone()).collect()
-    }
-
-    /// A counter that changes whenever [`Writer::spaces`], [`Writer::unused_spaces`],
-    /// [`Writer::empty_spaces`] or [`Writer::dropped_spaces`] does, before any caller or commit
-    /// listener is notified.
-    pub fn spaces_version(&self) -> u64 {
-        self.shared.spaces_version.load(Ordering::Acquire)
+    /// Whether `name` is among the [dropped spaces](Self::dropped_spaces).
+    pub fn is_dropped(&self, name: &SpaceName) -> bool {
+        lock(&self.shared.restrictions).dropped.names.contains(name)
     }
 
     /// Fences a space against local writes, and passes all events that it has to `done`. Reads and
@@ -169,18 +149,28 @@ impl WriterThread {
         let mut views = lock(&self.shared.spaces);
         let dropped = &mut lock(&self.shared.restrictions).dropped;
 
-        let mut has_changed = false;
+        let mut changed = Vec::new();
         for name in disk.dropped_spaces().keys() {
-            has_changed |= dropped.insert(name);
+            if dropped.insert(name) {
+                changed.push(name.clone());
+            }
         }
-        for name in &live {
-            has_changed |= dropped.names.contains(*name) && dropped.remove(name);
+        for &name in &live {
+            if dropped.names.contains(name) && dropped.remove(name) {
+                changed.push(name.clone());
+            }
         }
-        views.retain(|name, _| live.contains(name) || dropped.owner_of(name).is_none());
+        views.retain(|name, _| {
+            let is_kept = live.contains(name) || dropped.owner_of(name).is_none();
+            changed.extend((!is_kept).then(|| name.clone()));
+            is_kept
+        });
 
-        if has_changed {
+        for name in &changed {
+            self.shared.note_change(name, views.get(name));
+        }
+        if !changed.is_empty() {
             self.shared.watchers.wake_all();
-            self.shared.spaces_version.fetch_add(1, Ordering::AcqRel);
         }
     }
 

@@ -7,7 +7,7 @@ use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Invalid, SpaceName};
+use crate::model::{Invalid, SpaceName, list_spaces};
 use crate::replica;
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -194,14 +194,14 @@ impl Error {
         }
     }
 
-    pub(crate) fn no_space(name: &SpaceName, known: &[SpaceName]) -> Self {
-        let known = known.iter().filter(|name| !name.is_hidden());
-        let known: Vec<&str> = known.map(SpaceName::as_str).collect();
-        let known = if known.is_empty() {
-            "none".into()
-        } else {
-            known.join(", ")
-        };
+    pub(crate) fn no_space<'a>(
+        name: &SpaceName,
+        known: impl IntoIterator<Item = &'a SpaceName>,
+    ) -> Self {
+        let mut known = list_spaces(known.into_iter().filter(|name| !name.is_internal()));
+        if known.is_empty() {
+            known = "none".into();
+        }
 
         let message = format!("no space \"{name}\" in this store (it has: {known})");
         Self::new(ErrorKind::NotFound, message)

@@ -279,6 +279,12 @@ impl Writer {
         self.shared.close();
     }
 
+    /// How many of the log's space numbers are taken. Those of a dropped space stay taken until the
+    /// log has been compacted.
+    pub fn space_numbers(&self) -> Result<usize> {
+        self.inspect_store(|writer| Ok(lock(&writer.disk).space_numbers()))
+    }
+
     pub fn log_size(&self) -> Result<u64> {
         self.inspect_store(|writer| Ok(lock(&writer.disk).log().size()))
     }

@@ -60,8 +60,7 @@ impl Writer {
             let message = format!("no space \"{name}\" in this store");
             return Err(Error::new(ErrorKind::NotFound, message));
         }
-        let known: Vec<SpaceName> = views.keys().cloned().collect();
-        Err(Error::no_space(name, &known))
+        Err(Error::no_space(name, views.keys()))
     }
 
     /// Fails if the space has been dropped since `view` was taken. Call it after a read, which may

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Condvar, Mutex, RwLock};
 
 pub use self::watchers::{Signal, Watchers};
+use super::changes::journal::Journal;
 use super::error::Result;
 use super::restrictions::Restrictions;
 use super::system::random;
@@ -87,8 +88,10 @@ pub struct Shared {
     pub spaces: Mutex<BTreeMap<SpaceName, View>>,
     /// If both are needed, lock `spaces` first.
     pub restrictions: Mutex<Restrictions>,
-    /// See [`Writer::spaces_version`](super::Writer::spaces_version).
-    pub spaces_version: AtomicU64,
+    /// See [`Writer::journal`](super::Writer::journal).
+    pub journal: Mutex<Journal>,
+    /// The spaces whose views have lost patterns.
+    pub spaces_with_losses: Mutex<BTreeSet<SpaceName>>,
     /// The last confirmed reading of the clock, or 0: see `clock.rs`.
     pub confirmed_time: AtomicU64,
     /// The number of commits: 0 while the replicas are being opened, and `None` once the thread has
@@ -113,6 +116,16 @@ type Listener = Box<dyn Fn(&Commit) + Send>;
 type DropListener = Box<dyn Fn(&SpaceName) + Send>;
 
 impl Shared {
+    /// Records that a space has changed. `view` has just been published, or is `None` after a drop.
+    pub fn note_change(&self, space: &SpaceName, view: Option<&View>) {
+        let mut damaged = lock(&self.spaces_with_losses);
+        match view {
+            Some(view) if !view.lost.is_empty() => damaged.insert(space.clone()),
+            _ => damaged.remove(space),
+        };
+        lock(&self.journal).record(space);
+    }
+
     /// Wakes all callers waiting for a commit, and keeps later ones from blocking.
     pub fn close(&self) {
         *lock(&self.commits) = None;

@@ -15,7 +15,6 @@ mod start;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 use std::time::Instant;
 
@@ -139,8 +138,7 @@ impl WriterThread {
         self.check_open()?;
         if !self.replicas.contains_key(name) {
             lock(&self.shared.restrictions).check_not_dropped(name)?;
-            let existing: Vec<SpaceName> = self.replicas.keys().cloned().collect();
-            return Err(Error::no_space(name, &existing));
+            return Err(Error::no_space(name, self.replicas.keys()));
         }
 
         self.touched_spaces.insert(name.clone());
@@ -366,9 +364,10 @@ impl WriterThread {
                 ..View::default()
             };
 
-            if spaces.insert(name.clone(), view).is_none() {
-                self.shared.spaces_version.fetch_add(1, Ordering::AcqRel);
+            if spaces.get(name).is_none_or(|old| old.lost != view.lost) {
+                self.shared.note_change(name, Some(&view));
             }
+            spaces.insert(name.clone(), view);
         }
         Ok(())
     }
@@ -429,15 +428,11 @@ impl WriterThread {
                 replica.versions().is_empty() || name.is_of_removed() && is_blank(replica);
             let applied = self.applied_if_awaited(&name, replica);
             let mut spaces = lock(&self.shared.spaces);
-            let view = spaces.entry(name.clone()).or_insert_with(|| {
-                self.shared.spaces_version.fetch_add(1, Ordering::AcqRel);
-                View::default()
-            });
-
+            let is_new = !spaces.contains_key(&name);
+            let view = spaces.entry(name.clone()).or_default();
             let patterns = replica.len();
-            if is_unused != view.is_unused || (patterns == 0) != (view.patterns == 0) {
-                self.shared.spaces_version.fetch_add(1, Ordering::AcqRel);
-            }
+            let is_different = is_new
+                || (is_unused, patterns, &lost) != (view.is_unused, view.patterns, &view.lost);
 
             // A replica that has just been opened counts as changed.
             let unchanged_since = if has_changed {
@@ -458,6 +453,9 @@ impl WriterThread {
                 valid_from,
                 applied,
             };
+            if has_changed || is_different || pending.contains(&name) {
+                self.shared.note_change(&name, Some(view));
+            }
             self.shared.watchers.wake(&name);
         }
 
@@ -524,7 +522,7 @@ pub fn is_blank(tombstones: &SpaceReplica) -> bool {
 #[cfg(test)]
 mod tests {
     use std::sync::OnceLock;
-    use std::sync::atomic::AtomicBool;
+    use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
     use crate::model::{Change, EpisodeId, Key, PatternId, ReplicaId};

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use consilience::model::codec::Compression;
 use consilience::model::{ReplicaId, SpaceName};
 use consilience::net::PeerId;
-use consilience::net::proto::wire::{ControlMessage, Hello};
+use consilience::net::proto::wire::{ControlMessage, EarlierHello, Hello, Offer};
 use consilience::net::proto::{
-    Action, ClusterKey, Connected, ConnectionId, ControlLevel, Input, Job, JobResult, Now, Output,
-    Saved, Setup, State, StoredSpaces, TICK,
+    Action, ClusterKey, Connected, ConnectionId, ControlLevel, Input, Job, JobResult, Now,
+    OfferReceiver, OfferUpdate, Output, Saved, Setup, SpaceState, State, TICK,
 };
 
 /// The numbers of the nodes. Only the honest ones have a state machine.
@@ -33,6 +33,8 @@ pub struct Overlay {
     now: Now,
     /// Inputs that have yet to be handled, with the number of their node.
     queue: VecDeque<(u8, Input)>,
+    /// The inbound stream from each node.
+    streams: [OfferReceiver; 3],
 }
 
 impl Overlay {
@@ -44,6 +46,7 @@ impl Overlay {
                 wall: UNIX_EPOCH + Duration::from_secs(1 << 31),
             },
             queue: VecDeque::new(),
+            streams: [0, 1, 2].map(OfferReceiver::new),
         };
 
         for (node, peer) in [(VICTIM, BYSTANDER), (BYSTANDER, VICTIM), (VICTIM, HOSTILE)] {
@@ -51,13 +54,26 @@ impl Overlay {
         }
         overlay.add(VICTIM);
         overlay.add(BYSTANDER);
-        overlay.receive_hello(Hello::default());
+        overlay.receive_earlier_hello(EarlierHello::default());
         overlay.wait(1);
         overlay
     }
 
     pub fn receive_hello(&mut self, hello: Hello) {
         self.handle(VICTIM, Input::Hello(peer_id(HOSTILE), hello));
+    }
+
+    pub fn receive_offer(&mut self, offer: Offer) {
+        if let Ok(offer) = self.streams[usize::from(HOSTILE)].receive(offer) {
+            self.handle(VICTIM, Input::Offer(peer_id(HOSTILE), offer));
+        }
+    }
+
+    pub fn receive_earlier_hello(&mut self, hello: EarlierHello) {
+        if let Ok((hello, offer)) = self.streams[usize::from(HOSTILE)].receive_earlier(hello) {
+            self.receive_hello(hello);
+            self.handle(VICTIM, Input::Offer(peer_id(HOSTILE), offer));
+        }
     }
 
     pub fn receive(&mut self, message: ControlMessage) {
@@ -97,10 +113,7 @@ impl Overlay {
             key: KEY,
             entry_points: Vec::new(),
             space_filter: None,
-            stored_spaces: StoredSpaces {
-                existing: vec![SpaceName::new("space").unwrap()],
-                ..StoredSpaces::default()
-            },
+            stored_spaces: vec![(SpaceName::new("space").unwrap(), SpaceState::Filled)],
             saved: Saved::default(),
             seed: node.into(),
             disabled: None,
@@ -146,8 +159,15 @@ impl Overlay {
         let other = if node == VICTIM { BYSTANDER } else { VICTIM };
         for output in outputs {
             self.queue.push_back(match output {
-                Output::Network(Action::SetHello(hello)) => {
+                Output::Network(Action::Offer(OfferUpdate::Hello(hello))) => {
                     (other, Input::Hello(peer_id(node), hello))
+                }
+                Output::Network(Action::Offer(OfferUpdate::Spaces(changes))) => {
+                    let offer = self.streams[usize::from(node)].receive(Offer {
+                        changes,
+                        is_complete: true,
+                    });
+                    (other, Input::Offer(peer_id(node), offer.unwrap()))
                 }
                 Output::Network(Action::Send(to, message)) if to == peer_id(other) => {
                     let message = super::round_trip(&message, Compression::LZ4);

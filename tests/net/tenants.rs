@@ -1,6 +1,6 @@
 //! Nodes with many spaces: what idle ones cost, and what happens at the limit.
 
-use consilience::model::{Actor, Dot, Entry, Event, Hash4};
+use consilience::model::{Actor, Dot, Entry, Event, Hash4, STORED_SPACES_MAX};
 use consilience::writer::SpaceReplica;
 use consilience::{ConnectionSettings, Host, PlacementState, Space};
 
@@ -130,87 +130,73 @@ fn a_thousand_tenants_with_a_feed_and_a_removal_converge() {
 
 #[test]
 #[ignore = "slow"]
-fn a_space_beyond_the_limit_is_reported_and_revocations_still_spread() {
-    let [a, b] = pair(tenants(1025, cite));
-    until("the other spaces arrive", || {
-        (0..1024).all(|tenant| b.has(&name(tenant), "first"))
+fn a_space_beyond_the_limit_is_reported_and_removals_still_spread() {
+    let [a, b] = pair(tenants(1, cite));
+    b.cluster().wait(LIMIT).unwrap();
+    let writer = b.writer().unwrap();
+    for number in 0..STORED_SPACES_MAX {
+        writer.submit_space(
+            format!(".filler-{number}").as_str().try_into().unwrap(),
+            drop,
+        );
+    }
+    b.space(".last").unwrap();
+
+    a.write("late", "first");
+    until("the wait names the limit", || {
+        let waited = b.cluster().wait(Duration::from_secs(2));
+        waited.is_err_and(|error| error.to_string().contains("at most 20000"))
     });
-    a.cluster().revoke(&new(config()).id()).unwrap();
-    until("the revocation arrives", || a.agrees_with(&b));
-
-    for node in [&a, &b] {
-        until("the wait names the limit", || {
-            let error = node.cluster().wait(Duration::from_secs(2)).unwrap_err();
-            error.to_string().contains("at most 1024")
-        });
-    }
-    let synced = b.cluster().sync_with(a.address(), Duration::from_secs(2));
-    assert!(!synced.is_ok_and(|synced| synced.is_up_to_date));
-    let status = a.status(&b);
-    assert_ne!(status.state, PeerState::InSync);
-    assert!(status.failure.unwrap().contains("at most 1024"));
-    let mut left_out = a.cluster().placement().unwrap();
-    left_out.retain(|space| space.state != PlacementState::Replicated);
-    assert!(matches!(&left_out[..], [only] if only.space.as_str() == name(1024)));
-    let host = Host::new(a.0.clone(), &ConnectionSettings::default()).unwrap();
-    assert!(host.health().unwrap_err().contains(&name(1024)));
-    assert_eq!(
-        host.tenant(name(1024)).unwrap().forget(["other"]),
-        Ok(false)
-    );
-    assert_eq!(host.tenant("unknown").unwrap().forget(["other"]), Ok(false));
-
-    a.cluster().pause_space(&name(1024)).unwrap();
-    until("the node is healthy", || host.health().is_ok());
-    a.cluster().wait(LIMIT).unwrap();
+    a.cluster().wait(Duration::from_secs(2)).unwrap_err();
+    let host = Host::new(b.0.clone(), &ConnectionSettings::default()).unwrap();
+    let problems = host.health().unwrap_err();
     assert!(
-        b.cluster()
-            .sync_with(a.address(), LIMIT)
-            .unwrap()
-            .is_up_to_date
+        problems.contains("limit of 20000") && problems.contains("late"),
+        "{problems}"
     );
+
+    a.space(name(0))
+        .unwrap()
+        .trash()
+        .put(["first"], "ada")
+        .unwrap();
+    until("the tombstone arrives", || {
+        b.space(name(0)).unwrap().trash().list().unwrap().len() == 1
+    });
+    b.cluster()
+        .choose_spaces(Some(&[name(0).as_str().try_into().unwrap()]))
+        .unwrap();
+    b.cluster().wait(LIMIT).unwrap();
 }
 
-fn left_out(node: &Node) -> Vec<String> {
-    let spaces = node.cluster().placement().unwrap().into_iter();
-    let left_out = spaces.filter(|space| space.state != PlacementState::Replicated);
-    left_out.map(|space| space.space.to_string()).collect()
+/// An announcement has room for 2,048 spaces.
+#[test]
+#[ignore = "slow"]
+fn waiting_covers_the_spaces_that_a_peer_selects_but_cannot_announce() {
+    const TENANTS: usize = 2_200;
+    let a = tenants(TENANTS - 100, cite);
+    a.cluster().connect(config()).unwrap();
+    let b = new(Config {
+        spaces: Some((0..TENANTS).map(name).collect()),
+        ..config()
+    });
+    b.join(&a);
+    a.cluster().wait(LIMIT).unwrap();
+    assert!((0..TENANTS - 100).all(|tenant| b.has(&name(tenant), "first")));
+
+    for tenant in TENANTS - 100..TENANTS {
+        a.write(&name(tenant), "first");
+        a.cluster().wait(LIMIT).unwrap();
+        assert!(b.has(&name(tenant), "first"), "{tenant}");
+    }
+    a.write("unselected", "first");
+    a.cluster().wait(LIMIT).unwrap();
+    assert!(b.existing_space("unselected").is_err());
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_tenant_keeps_its_slot_until_it_is_erased() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = Store::open(folder.path()).unwrap();
-    store.space("a-typo").unwrap();
-    for tenant in 0..1024 {
-        cite(&store.space(name(tenant)).unwrap());
-    }
-    let [a, b] = pair(Node(store));
-    a.cluster().wait(LIMIT).unwrap();
-    a.space(name(0)).unwrap().remove("first").unwrap();
-    a.write("anna", "first");
-    assert_eq!(left_out(&a), ["anna"]);
-    a.close();
-
-    // This tenant signs up while the network is down.
-    Node(Store::open(folder.path()).unwrap()).write("bert", "first");
-    let a = open(folder.path());
-    assert_eq!(left_out(&a), ["anna", "bert"]);
-    until("the nodes reconnect", || a.is_connected(&b));
-
-    for tenant in [0, 1023] {
-        let nodes = a.maintenance().erase_space(name(tenant), LIMIT).unwrap();
-        assert!(nodes.iter().all(|node| node.is_done), "{nodes:?}");
-    }
-    a.cluster().wait(LIMIT).unwrap();
-    assert!(b.has("anna", "first") && b.has("bert", "first"));
-    assert!(left_out(&a).is_empty() && left_out(&b).is_empty());
-}
-
-#[test]
-#[ignore = "slow"]
-fn removals_reach_every_node_when_a_hello_cannot_list_all_spaces() {
+fn removals_reach_every_node_although_their_spaces_are_empty() {
     const TENANTS: usize = 1200;
     const REMOVED: usize = TENANTS - 1024;
     let a = tenants(TENANTS, |space| {
@@ -242,13 +228,12 @@ fn removals_reach_every_node_when_a_hello_cannot_list_all_spaces() {
     c.cluster().wait(LIMIT).unwrap();
     assert_equal(&a, &c);
 
-    // The turn of this space is long over.
     let nodes = a.maintenance().erase_space(name(0), LIMIT).unwrap();
     assert!(nodes.iter().all(|node| node.is_done), "{nodes:?}");
     a.cluster().wait(LIMIT).unwrap();
     assert_equal(&a, &c);
     c.cluster().drop_space(&name(1), LIMIT).unwrap();
-    until("the turns end", || {
+    until("the nodes are idle", || {
         let before = a.status(&b).traffic;
         std::thread::sleep(Duration::from_secs(2));
         (a.status(&b).traffic - before).sent < 1000

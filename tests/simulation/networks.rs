@@ -172,6 +172,7 @@ fn rebalancing(seed: u64) -> Rebalancing {
         nodes: usize::try_from(nodes).unwrap(),
         spaces_per_node: 10,
         full_nodes: if has_full_nodes { 2 } else { 0 },
+        has_sign_ups: false,
         bug: None,
     }
 }
@@ -183,6 +184,7 @@ fn sparse_rebalancing(seed: u64) -> Rebalancing {
         nodes: 24,
         spaces_per_node: 2,
         full_nodes: 0,
+        has_sign_ups: false,
         bug: None,
     }
 }
@@ -191,6 +193,17 @@ fn small_rebalancing(seed: u64) -> Rebalancing {
     Rebalancing {
         nodes: 6,
         spaces_per_node: 10,
+        ..sparse_rebalancing(seed)
+    }
+}
+
+/// Three nodes replicate everything, and get further spaces.
+fn sign_ups(seed: u64) -> Rebalancing {
+    Rebalancing {
+        nodes: 3,
+        spaces_per_node: 3,
+        full_nodes: 3,
+        has_sign_ups: true,
         ..sparse_rebalancing(seed)
     }
 }
@@ -309,4 +322,54 @@ fn without_restarting_streams_a_space_that_is_taken_again_stays_incomplete() {
 fn if_a_fenced_store_confirms_a_handoff_the_last_replica_is_dropped() {
     let bug = PlantedBug::ConfirmWhileFenced;
     assert_is_noticed(bug, small_rebalancing, "it was the last replica");
+}
+
+#[test]
+fn new_spaces_reach_their_nodes_although_lists_are_cut_and_late() {
+    let mut totals = Totals::default();
+    for seed in seeds(3, 200) {
+        totals.add(&assert_rebalances(sign_ups(seed)).totals);
+    }
+
+    if !has_default_seeds() {
+        return;
+    }
+    for event in [
+        "cuts between pages",
+        "first syncs",
+        "hellos of earlier versions",
+        "late pages",
+        "pauses between pages",
+        "replicas dropped",
+        "sign-ups",
+    ] {
+        assert!(totals.counts.contains_key(event), "never seen: {event}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn if_an_incomplete_list_counts_a_first_sync_ends_too_early() {
+    let bug = PlantedBug::Without(Safeguard::AwaitCompleteOffers);
+    assert_is_noticed(bug, sign_ups, "the first sync");
+}
+
+#[test]
+#[ignore = "slow"]
+fn if_a_new_stream_does_not_repeat_the_list_the_nodes_diverge() {
+    assert_is_noticed(PlantedBug::ResumeOffers, sign_ups, "no convergence");
+}
+
+#[test]
+#[ignore = "slow"]
+fn if_a_replaced_stream_counts_a_list_becomes_wrong() {
+    let bug = PlantedBug::Without(Safeguard::IgnoreReplacedStreams);
+    assert_is_noticed(bug, sign_ups, "no convergence");
+}
+
+#[test]
+#[ignore = "slow"]
+fn if_the_stream_of_a_forgotten_list_stays_open_the_nodes_diverge() {
+    let bug = PlantedBug::Without(Safeguard::CloseIgnoredStreams);
+    assert_is_noticed(bug, sign_ups, "no convergence");
 }

@@ -114,3 +114,13 @@ fn a_write_reaches_a_node_without_its_topic_within_a_second() {
         assert!(cost.time <= Duration::from_secs(1));
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_new_space_costs_no_more_beside_ten_times_as_many() {
+    let [few, many] = [300, 3000].map(|spaces| measure(1, 3, None, Workload::SignUp { spaces }));
+    // A state that lasts only briefly may or may not be sent.
+    assert!(few.offered_names.max(many.offered_names) <= 12);
+    assert!(few.visited_names.max(many.visited_names) <= 30);
+    assert!(many.time <= Duration::from_secs(1));
+}

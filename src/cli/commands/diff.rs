@@ -7,7 +7,7 @@ mod sides;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use consilience::{Channel, Space, SpaceName, Store};
+use consilience::{Channel, Space, SpaceName, Store, list_spaces};
 use consilience_memory::backup::{missing_authors, missing_pins, shared_id};
 use consilience_memory::support::store::{DEFAULT_SPACE, shared_spaces};
 use consilience_memory::support::text::shorten;
@@ -17,9 +17,7 @@ use serde_json::{Value, json};
 use self::lines::Lines;
 use crate::failure::{Context, Result, ensure};
 use crate::options::Cli;
-use crate::stores::source::{
-    is_dropped, is_dump, list_spaces, named_space, read, space, user_spaces,
-};
+use crate::stores::source::{is_dropped, is_dump, named_space, read, space, user_spaces};
 use crate::ui::terminal::say;
 
 /// The pattern fields that `diff` reports by name.
@@ -153,7 +151,7 @@ fn report_uncompared_local(stores: [&Store; 2], compared: &BTreeSet<&str>) -> Re
     local.retain(|name| name.is_local() && !compared.contains(name.as_str()));
 
     if !local.is_empty() {
-        let names = list_spaces(&Vec::from_iter(local));
+        let names = list_spaces(local);
         say!("these local spaces are compared only with --space: {names}");
     }
     Ok(())

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use consilience::{
     Error, ErrorKind, ErrorReason, OpenOptions, Space, SpaceName, SpaceStatus, Store, Versions,
+    list_spaces,
 };
 use consilience_memory::Kind;
 use consilience_memory::sharing::yield_to_server;
 use consilience_memory::support::files::{create_files_for, display_name};
 use consilience_memory::support::store::{DEFAULT_SPACE, shared_spaces};
-use itertools::Itertools;
 
 use crate::failure::{Code, Context, Failure, Result};
 use crate::options::Cli;
@@ -23,8 +23,6 @@ use crate::ui::terminal::say;
 
 /// How long to wait for another process that is opening or closing the store.
 pub const OTHER_PROCESS_TIMEOUT: Duration = Duration::from_secs(5);
-/// The most spaces that a message names.
-const NAMES_MAX: usize = 5;
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The argument of commands that read one store or dump.
@@ -166,15 +164,6 @@ pub fn reach(space: &Space) -> &'static str {
     }
 }
 
-/// Lists the first few names, and counts the rest.
-pub fn list_spaces(names: &[SpaceName]) -> String {
-    let first = names.iter().take(NAMES_MAX).join(", ");
-    match names.len().saturating_sub(NAMES_MAX) {
-        0 => first,
-        more => format!("{first} and {more} more"),
-    }
-}
-
 /// Opens a store or dump and returns the selected space, for read-only commands.
 pub fn space_to_read(cli: &Cli) -> Result<Space> {
     space(cli, &read(cli.store()?)?)
@@ -289,7 +278,7 @@ pub fn report_local_spaces(store: &Store) -> Result<()> {
     let mut local = store.status_without_roots()?.spaces;
     local.retain(|space| space.name.is_local() && !space.name.is_internal() && !is_emptied(space));
     if !local.is_empty() {
-        let names = local.iter().map(|space| &space.name).join(", ");
+        let names = list_spaces(local.iter().map(|space| &space.name));
         say!("local spaces (names that start with a dot) are not replicated: {names}");
     }
     Ok(())

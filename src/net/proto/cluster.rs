@@ -19,7 +19,7 @@ use super::links::peers::Peers;
 use super::membership::roster::{Roster, Row};
 use super::placement::directory::Directory;
 use super::time::{Now, RosterClock};
-use super::wire::{Announcement, EVERYTHING, NodeInfo, SpaceSet, node_key};
+use super::wire::{Announcement, EVERYTHING, NodeInfo, SpaceKey, SpaceSet, node_key};
 use crate::model::ReplicaId;
 
 /// How long a node with too many partner groups stays with one subset of them.
@@ -57,6 +57,21 @@ pub struct KnownNode<'a> {
     pub peer: &'a Peer,
     pub row: Option<&'a Row<NodeInfo>>,
     pub announcement: Option<&'a Announcement>,
+}
+
+/// The spaces that a neighbor replicates, even if it has yet to create them.
+#[derive(Clone, Copy)]
+pub enum Wants<'a> {
+    Known(&'a SpaceSet),
+    /// The neighbor has announced nothing, or a set that is truncated.
+    Unknown,
+}
+
+impl Wants<'_> {
+    /// Whether the neighbor is known to replicate a space.
+    pub fn contains(self, space: SpaceKey) -> bool {
+        matches!(self, Self::Known(spaces) if spaces.contains(space))
+    }
 }
 
 impl Cluster {
@@ -193,7 +208,7 @@ impl Cluster {
                 *sides.entry(self.side(&node)).or_default() += 1;
                 continue;
             };
-            let announced = node.announcement.map(|announcement| &announcement.spaces);
+            let announced = node.announcement.and_then(Announcement::complete_spaces);
             let group = groups.entry(id).or_default();
             group.spaces = group
                 .spaces
@@ -280,6 +295,20 @@ impl<'a> KnownNode<'a> {
     /// The id under which the node writes opinions, if known.
     pub fn replica(&self) -> Option<ReplicaId> {
         self.peer.replica.or(self.info().map(|info| info.replica))
+    }
+
+    /// The spaces that the node replicates, if it is a neighbor.
+    pub fn wants(&self) -> Wants<'a> {
+        if self.peer.hello().is_some_and(|hello| hello.all_spaces) {
+            return Wants::Known(&EVERYTHING);
+        }
+        // An announcement is stale if the neighbor has since gone back to a version that makes
+        // none.
+        let announcement = self.announcement.filter(|_| self.peer.accepts_placement());
+        match announcement.and_then(Announcement::complete_spaces) {
+            Some(spaces) => Wants::Known(spaces),
+            None => Wants::Unknown,
+        }
     }
 
     /// The hash of the node's set of spaces, if known.

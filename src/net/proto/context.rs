@@ -32,6 +32,14 @@ pub enum Safeguard {
     RestartStreams,
     /// A long pull ends when another one takes over. Otherwise both would download the same events.
     PreemptPulls,
+    /// A neighbor's list of spaces counts only once it is complete. Otherwise a first sync could
+    /// end after the first page.
+    AwaitCompleteOffers,
+    /// Offers from a stream that was replaced are ignored. Otherwise they could undo later ones.
+    IgnoreReplacedStreams,
+    /// A node that forgets or ignores a neighbor's offers closes their stream. Otherwise the
+    /// neighbor would never send its list again.
+    CloseIgnoredStreams,
 }
 
 /// Passed to every method that needs the time or a random number, or has an effect.

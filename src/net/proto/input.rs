@@ -9,12 +9,12 @@ use super::ids::{CallId, ConnectionId, DialId};
 use super::membership::admission::Decisions;
 use super::membership::key::ClusterKey;
 use super::membership::ticket::Ticket;
+use super::sync::offer::ReceivedOffer;
 use super::sync::progress::Comparison;
-use super::wire::{ControlMessage, Hello};
+use super::wire::{ControlMessage, Hello, HelloLimit};
 use crate::model::{ReplicaId, SpaceName};
 use crate::process::{Admission, Arrivals, Decision, Traffic};
 use crate::replica::Outcome;
-use crate::replica::erasure::ErasedSpaces;
 use crate::writer::{ReplicaCheck, Result, SpaceVersions};
 
 /// An event for [`State::handle`](super::State::handle).
@@ -71,6 +71,8 @@ pub enum Input {
 
     /// The peer has opened a sync stream, which replaces its previous one.
     InboundStream(PeerId),
+    /// This node has opened a sync stream to the peer, whose version may limit its hellos.
+    OutboundStream(PeerId, Option<HelloLimit>),
     /// This node has opened a sync stream to the peer that can carry control messages.
     ControlStream(PeerId, ControlLevel),
     /// The peer supports no sync protocol that can carry this store's disk format.
@@ -86,6 +88,8 @@ pub enum Input {
     },
     /// The peer has described itself.
     Hello(PeerId, Hello),
+    /// The peer has sent a part of its list of spaces.
+    Offer(PeerId, ReceivedOffer),
     /// The peer has sent a control message.
     Control(PeerId, ControlMessage),
     /// A control message for the peer was dropped, because its queue was full.
@@ -114,7 +118,7 @@ pub enum Input {
     /// A clone handshake has ended.
     Encountered(Counterpart, Encounter),
 
-    /// The spaces in the store. After a change, this must arrive before any other input.
+    /// These spaces may have changed. After a change, this must arrive before any other input.
     StoredSpaces(StoredSpaces),
     /// The store has committed changes to a space, of which `local_events` were written here.
     /// `is_gossip` says that gossip has carried all of the changes, to or from this node.
@@ -142,17 +146,22 @@ pub enum ControlLevel {
     Subscriptions,
 }
 
-/// The spaces of a store.
-#[derive(Clone, Default, Debug)]
-pub struct StoredSpaces {
-    /// The spaces that exist, including hidden ones.
-    pub existing: Vec<SpaceName>,
-    /// The existing spaces without any event.
-    pub unused: Vec<SpaceName>,
-    /// The existing spaces without any pattern.
-    pub empty: BTreeSet<SpaceName>,
-    /// The application spaces that have been dropped.
-    pub dropped: BTreeSet<SpaceName>,
+/// Some or all spaces of a store, including hidden and dropped ones. Each occurs at most once.
+pub type StoredSpaces = Vec<(SpaceName, SpaceState)>;
+
+/// What a store has of a space.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SpaceState {
+    /// The space does not exist.
+    Missing,
+    /// The application space has been dropped.
+    Dropped,
+    /// The space has no events, or is a tombstone space that records no removal.
+    Blank,
+    /// The space has events, but no patterns.
+    Empty,
+    /// The space has patterns.
+    Filled,
 }
 
 /// A request from the application. See the `Cluster` methods with the same names.
@@ -333,7 +342,7 @@ pub enum JobResult {
         /// The peer ids of the nodes that have completed the request.
         done: Result<BTreeSet<String>>,
     },
-    ShareErasures(Result<ErasedSpaces>),
+    ShareErasures(Result<()>),
     AddSpace(CallId, Result<()>),
     BeginDrop(SpaceName, Result<SpaceVersions>),
     FinishDrop(SpaceName, Result<()>),

@@ -28,10 +28,12 @@ use super::placement::handoff::Handoffs;
 use super::placement::selection::Selection;
 use super::saved::{Saved, SavedPeer};
 use super::sync::barrier::{Barriers, Need};
+use super::sync::neighbor::close_stream;
+use super::sync::offer::ReceivedOffer;
 use super::sync::spaces::Spaces;
-use super::wire::{Contact, Hello, NAME_MAX, NodeInfo, node_key};
+use super::wire::{CONTACTS_MAX, Contact, Hello, NAME_MAX, NodeInfo, node_key};
 use crate::model::{ReplicaId, SpaceName};
-use crate::replica::erasure::{self, ErasedSpaces};
+use crate::replica::erasure;
 
 /// How often partners are chosen when no placement has changed, to follow failures and recoveries.
 /// A choice visits every known node, so the interval grows with the cluster, within these bounds.
@@ -95,8 +97,8 @@ impl Node {
         let saved = setup.saved;
         let is_new = saved.has_never_synced();
         let selection = Selection::new(setup.space_filter, saved.spaces);
-        let spaces = Spaces::new(selection, setup.stored_spaces, saved.slots);
         let list = setup.key.member_list();
+        let spaces = Spaces::new(selection, setup.stored_spaces, list.clone(), setup.seed);
         let has_list = spaces.is_stored(&list);
         let membership = Membership::restore(list, has_list, &saved.peers);
 
@@ -215,15 +217,19 @@ impl Node {
         self.membership.synchronize(is_stored, cx);
     }
 
+    fn publish_spaces(&mut self, cx: &mut Context) {
+        let changes = self.spaces.publish(&self.cluster, cx);
+        self.heartbeats.on_offered(changes, &mut self.cluster);
+    }
+
+    /// Call this after the selection or the cluster key has changed.
     pub fn refresh_spaces(&mut self, cx: &mut Context) {
-        self.spaces
-            .refresh(self.membership.list(), &self.cluster, cx);
-        self.heartbeats
-            .set_spaces(self.spaces.replicated(), &mut self.cluster);
+        self.spaces.refresh(self.membership.list(), cx.now.instant);
+        self.publish_spaces(cx);
 
         let group = self.spaces.selection().group();
         if mem::replace(&mut self.cluster.own.spaces, group) != group {
-            self.on_placement_changed();
+            self.on_placement_changed(cx);
             // Older versions learn of the change only from a heartbeat.
             for peer in self.cluster.peers.select(|peer| !peer.accepts_placement()) {
                 self.heartbeats.send(peer, 0, &mut self.cluster, cx);
@@ -233,28 +239,34 @@ impl Node {
 
     /// Stops receiving the spaces that are being dropped, and resumes those that no longer are.
     pub fn update_draining(&mut self, cx: &mut Context) {
-        if self.spaces.set_draining(self.handoffs.spaces()) {
-            self.refresh_spaces(cx);
+        if self
+            .spaces
+            .set_draining(self.handoffs.spaces(), cx.now.instant)
+        {
+            self.publish_spaces(cx);
         }
     }
 
-    pub fn on_erased_spaces(&mut self, erased: ErasedSpaces, cx: &mut Context) {
-        if self.spaces.set_erased(erased) {
+    pub fn on_stored_spaces(&mut self, changes: StoredSpaces, cx: &mut Context) {
+        let dropped = self.spaces.dropped_after(&changes);
+        if let Some(new) = &dropped {
+            let old = self.spaces.selection().dropped();
+            if !new.is_subset(old) {
+                self.last_drop = Some(cx.now.instant);
+            }
+            if !old.is_subset(new) && cx.is_enabled(Safeguard::RestartStreams) {
+                self.restart_streams_from_before_drop(cx);
+            }
+        }
+
+        let has_new_selection = dropped.is_some();
+        self.spaces.set_dropped(dropped);
+        let has_changed = self.spaces.set_stored(changes, cx.now.instant);
+        if has_new_selection {
             self.refresh_spaces(cx);
+        } else if has_changed {
+            self.publish_spaces(cx);
         }
-    }
-
-    pub fn on_stored_spaces(&mut self, stored: StoredSpaces, cx: &mut Context) {
-        let dropped = self.spaces.selection().dropped();
-        if !stored.dropped.is_subset(dropped) {
-            self.last_drop = Some(cx.now.instant);
-        }
-        if !dropped.is_subset(&stored.dropped) && cx.is_enabled(Safeguard::RestartStreams) {
-            self.restart_streams_from_before_drop(cx);
-        }
-
-        self.spaces.set_stored(stored);
-        self.refresh_spaces(cx);
     }
 
     /// Both ends of a stream remember which events the other has. For a space that was dropped and
@@ -271,9 +283,9 @@ impl Node {
     }
 
     /// Call this when the spaces of any node may have changed.
-    pub fn on_placement_changed(&mut self) {
+    pub fn on_placement_changed(&mut self, cx: &Context) {
         self.partners_chosen = None;
-        self.spaces.on_placement_changed();
+        self.spaces.reconsider_turns(cx.now.instant);
     }
 
     /// Chooses the partner groups again, unless the last choice is still current.
@@ -287,16 +299,14 @@ impl Node {
             .is_some_and(|(time, old_size)| old_size == size && cx.now.since(time) < interval);
 
         if !is_current {
-            self.cluster
-                .choose_partners(self.spaces.announced(), cx.now);
+            self.cluster.choose_partners(self.spaces.selected(), cx.now);
             self.partners_chosen = Some((cx.now.instant, size));
         }
     }
 
     /// Whether changes to `space` are sent to other nodes.
     pub fn shares(&self, space: &SpaceName) -> bool {
-        space == self.membership.list()
-            || self.spaces.replicates(space) && !self.spaces.is_over_limit(space)
+        space == self.membership.list() || self.spaces.replicates(space)
     }
 
     pub fn on_committed(
@@ -453,9 +463,8 @@ impl Node {
         if hello.name.len() > NAME_MAX {
             return self.cluster.peers.reject(id, "its name is too long", cx);
         }
-        if !hello.has_valid_lists() {
-            let reason = "it has too many spaces or peers";
-            return self.cluster.peers.reject(id, reason, cx);
+        if hello.peers.len() > CONTACTS_MAX {
+            return self.cluster.peers.reject(id, "it has too many peers", cx);
         }
 
         // Ignore a hello that arrives after the disconnect: it may come from a cluster that this
@@ -471,30 +480,36 @@ impl Node {
             }
         }
 
-        // Most hellos only report a change of neighbors.
         let peer = self.cluster.peers.get_or_insert(id);
-        let has_new_spaces = peer.hello().is_none_or(|old| {
-            old.spaces != hello.spaces
-                || old.unused != hello.unused
-                || old.all_spaces != hello.all_spaces
-        });
+        let has_new_selection = peer
+            .hello()
+            .is_none_or(|old| old.all_spaces != hello.all_spaces);
         if peer.set_hello(hello) {
             cx.save_soon();
         }
-        if has_new_spaces {
-            self.spaces.reschedule(id, &self.cluster, cx);
-            self.spaces.create_missing(cx);
+        if has_new_selection {
+            self.spaces.update_topics_of(id, &self.cluster);
+            self.spaces.reconsider_turns(cx.now.instant);
         }
     }
 
-    pub fn on_shared_topic(&mut self, id: PeerId, is_subscribed: bool, cx: &Context) {
+    pub fn on_offer(&mut self, id: PeerId, offer: ReceivedOffer, cx: &mut Context) {
+        // The hello of each stream precedes its offers, and is forgotten with the last connection.
+        if self.cluster.peers.get(&id).and_then(Peer::hello).is_some() {
+            self.spaces.on_offer(id, offer, &self.cluster, cx);
+        } else {
+            close_stream(id, &offer, cx);
+        }
+    }
+
+    pub fn on_shared_topic(&mut self, id: PeerId, is_subscribed: bool) {
         if let Some(peer) = self.cluster.peers.get_mut(&id) {
             peer.gossip = if is_subscribed {
                 GossipUse::SharedTopic
             } else {
                 GossipUse::OwnTopics
             };
-            self.spaces.reschedule(id, &self.cluster, cx);
+            self.spaces.update_topics_of(id, &self.cluster);
         }
     }
 
@@ -589,10 +604,12 @@ impl Node {
     /// Drops each component's session state for a peer. Returns the number of events that were
     /// still missing on either side.
     fn end_session(&mut self, id: PeerId, cx: &mut Context) -> u64 {
-        cx.network(Action::CloseLink(id));
+        if cx.is_enabled(Safeguard::CloseIgnoredStreams) || !self.cluster.peers.is_connected(&id) {
+            cx.network(Action::CloseLink(id));
+        }
         self.barriers.on_stream_reset(&id);
         self.heartbeats.on_disconnected(&id);
-        self.spaces.on_disconnected(&id)
+        self.spaces.on_disconnected(&id, cx)
     }
 
     pub fn on_listening(&mut self, port: u16, cx: &mut Context) {
@@ -628,7 +645,6 @@ impl Node {
             forgotten: forgotten.collect(),
             configured: self.dialer.configured.others(cluster),
             replaced: self.replacements.saved(),
-            slots: self.spaces.slots().clone(),
             spaces: self.spaces.selection().overrides().clone(),
         };
         cx.emit(Output::Save(call, saved));

@@ -1,6 +1,6 @@
 //! Everything that a node can ask its driver to do.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use libp2p::{Multiaddr, PeerId};
@@ -10,8 +10,9 @@ use super::links::address::without_peer;
 use super::membership::admission::Rules;
 use super::membership::key::{ClusterKey, Keys};
 use super::saved::Saved;
+use super::sync::offer::OfferUpdate;
 use super::sync::topics::Subscription;
-use super::wire::{ControlMessage, Hello};
+use super::wire::ControlMessage;
 use crate::model::SpaceName;
 use crate::process::{Decision, ErasedNode, Joined, Synced};
 use crate::writer::{Result, SpaceVersions};
@@ -39,10 +40,8 @@ pub enum Action {
     SetKeys(Keys),
     /// Replaces the admission rules for new connections.
     SetRules(Rules),
-    /// Replaces this node's description, and sends it over all links.
-    SetHello(Hello),
-    /// Replaces the spaces that peers may pull even while the description does not list them.
-    AllowPulls(BTreeSet<SpaceName>),
+    /// Changes this node's description or its spaces, and sends that over all links.
+    Offer(OfferUpdate),
     /// Replaces the gossip topics, which are derived from the current key.
     Subscribe(Subscription),
     /// Opens a connection.
@@ -55,6 +54,9 @@ pub enum Action {
     OpenLink(PeerId),
     /// Closes the sync streams in both directions.
     CloseLink(PeerId),
+    /// Closes the [inbound stream](super::sync::offer::ReceivedOffer::stream) with this number, if
+    /// it is open.
+    CloseStream(PeerId, u64),
     /// Starts a clone handshake with a connected peer.
     Greet(PeerId),
     /// Pulls a batch of spaces over a link. There is at most one batch per link at a time.

@@ -1,13 +1,13 @@
 //! The state that survives a restart. Field names are the keys of `peers.json`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use libp2p::{Multiaddr, PeerId};
 use serde::{Deserialize, Serialize};
 
 use super::links::overlay::NodeKey;
-use super::wire::{SpaceKey, peer_id_as_text};
+use super::wire::peer_id_as_text;
 use crate::model::{ReplicaId, SavedSpaces, SpaceName};
 use crate::process::{Admission, Decision};
 
@@ -27,9 +27,6 @@ pub struct Saved {
     /// Nodes that the operator has forgotten, and when.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub forgotten: Vec<(NodeKey, SystemTime)>,
-    /// The spaces that count toward the limit on replicated spaces, and keep their place in it.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub slots: BTreeSet<SpaceKey>,
     /// The configured peers, except for this node itself.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub configured: SavedEntries,

@@ -27,7 +27,9 @@ use super::sync::barrier::Reach;
 use super::time::Now;
 use super::wire::{ControlMessage, INFO_ADDRESSES_MAX};
 use crate::model::{ReplicaId, SpaceName};
-use crate::process::{ConfiguredPeer, PeerStatus, ReplacedPeer, SpacePlacement};
+use crate::process::{
+    ConfiguredPeer, PeerStatus, PlacementChanges, PlacementCursor, ReplacedPeer, SpacePlacement,
+};
 use crate::tombstone;
 use crate::writer::{ReplicaCheck, Result, milliseconds};
 
@@ -70,6 +72,7 @@ impl State {
             Input::InboundStream(_)
                 | Input::ControlStream(..)
                 | Input::Hello(..)
+                | Input::Offer(..)
                 | Input::Control(_, ControlMessage::BarrierReply { .. })
         );
         let pulling_peer = match &input {
@@ -123,9 +126,14 @@ impl State {
         replicas::list(&self.node, now)
     }
 
+    /// Like [`Self::placement`], for at least the spaces that have changed after `cursor`.
+    pub fn placement_changes(&self, cursor: Option<PlacementCursor>, now: Now) -> PlacementChanges {
+        replicas::changes(&self.node, cursor, now)
+    }
+
     /// The spaces that should replicate and do not, each with the limit that prevents it.
-    pub fn stranded_spaces(&self, now: Now) -> BTreeMap<SpaceName, Option<String>> {
-        replicas::stranded(&self.node, now)
+    pub fn stranded_spaces(&self) -> BTreeMap<SpaceName, Option<String>> {
+        replicas::stranded(&self.node)
     }
 
     /// Whether this node knows of other nodes, but does not replicate `space`.
@@ -136,6 +144,29 @@ impl State {
     /// Whether changes to `space` may be sent to other nodes.
     pub fn shares(&self, space: &SpaceName) -> bool {
         self.node.shares(space)
+    }
+
+    /// Whether `space` is stored, and replicated.
+    pub fn offers(&self, space: &SpaceName) -> bool {
+        self.node.spaces.is_offered(space)
+    }
+
+    /// Returns the first space that has not been reconciled since it changed.
+    #[cfg(feature = "internals")]
+    pub fn check_spaces(&self) -> Result<(), String> {
+        self.node.spaces.check()
+    }
+
+    /// The list of spaces that a neighbor has sent, if that is complete.
+    #[cfg(feature = "internals")]
+    pub fn received_list(&self, peer: &PeerId) -> Option<&super::sync::offer::SpaceList> {
+        self.node.spaces.received_list(peer)
+    }
+
+    /// How often a space has been reconciled.
+    #[cfg(feature = "internals")]
+    pub fn visits(&self) -> u64 {
+        self.node.spaces.visits
     }
 
     /// Whether any neighbor may be missing a gossip message that another one has sent. In a full
@@ -262,6 +293,10 @@ impl State {
                 node.barriers.on_stream_reset(&peer);
                 node.placement.on_stream_opened(peer);
             }
+            Input::OutboundStream(peer, limit) if peers.is_linked(&peer) => {
+                node.spaces.set_hello_limit(peer, limit, &node.cluster, cx);
+            }
+            Input::OutboundStream(..) => {}
             Input::ControlStream(peer, level) => {
                 if let Some(link) = peers.get_mut(&peer).and_then(Peer::link_mut) {
                     link.control = Some(level);
@@ -284,8 +319,9 @@ impl State {
             Input::SharedTopic {
                 peer,
                 is_subscribed,
-            } => node.on_shared_topic(peer, is_subscribed, cx),
+            } => node.on_shared_topic(peer, is_subscribed),
             Input::Hello(peer, hello) => node.on_hello(peer, hello, cx),
+            Input::Offer(peer, offer) => node.on_offer(peer, offer, cx),
             Input::Control(peer, message) => self.on_control(peer, message),
             Input::NotSent(peer, message) => match message {
                 ControlMessage::Heartbeats { heartbeats, .. } => {
@@ -306,12 +342,7 @@ impl State {
                 node.spaces.on_compared(peer, &space, at, comparison, cx);
             }
             Input::Transferred(peer, transfer) => node.spaces.on_transferred(peer, transfer, cx),
-            Input::Pulled(pulled) => {
-                node.spaces.on_pulled(&pulled, &mut node.cluster, cx);
-                if node.spaces.confirm_provisional(&pulled) {
-                    node.refresh_spaces(cx);
-                }
-            }
+            Input::Pulled(pulled) => node.spaces.on_pulled(&pulled, &mut node.cluster, cx),
             Input::Polled(polled) => node.spaces.on_polled(polled, &mut node.cluster, cx),
             Input::Arrived(peer, arrivals) => {
                 if let Some(peer) = peers.get_mut(&peer) {
@@ -370,11 +401,11 @@ impl State {
             node.dialer.dial_due(&mut node.cluster, cx);
         }
         node.placement
-            .on_tick(node.spaces.announced(), &node.cluster, cx);
+            .on_tick(node.spaces.selected(), &node.cluster, cx);
         node.handoffs.on_tick(&node.cluster, &node.spaces, cx);
         node.update_draining(cx);
         node.record_first_sync(cx);
-        node.spaces.rotate(&node.cluster, cx);
+        node.spaces.rotate_due(&node.cluster, cx);
         node.advance_sync_and_request_pulls(cx);
 
         if self.ticks.is_multiple_of(TICKS_PER_SECOND) {
@@ -468,7 +499,7 @@ impl State {
             }
             ControlMessage::InfoReply(infos) => {
                 if node.heartbeats.on_info_reply(from, infos, cluster, cx) {
-                    node.on_placement_changed();
+                    node.on_placement_changed(cx);
                 }
             }
             ControlMessage::Prune => Dialer::on_prune(from, cluster, cx),
@@ -493,7 +524,7 @@ impl State {
                 timeout_ms,
                 mut spaces,
             } => {
-                spaces.retain(|key| node.spaces.announced().contains(*key));
+                spaces.retain(|key| node.spaces.selected().contains(*key));
                 let reach = Reach::Spaces { wave, spaces };
                 let timeout = Duration::from_millis(timeout_ms);
                 node.barriers
@@ -507,12 +538,12 @@ impl State {
                 node.placement.on_summary(from, &versions, cluster, cx);
             }
             ControlMessage::Announcements(batch) => {
-                let spaces = node.spaces.announced();
+                let spaces = node.spaces.selected();
                 if node
                     .placement
                     .on_announcements(from, batch, spaces, cluster, cx)
                 {
-                    node.on_placement_changed();
+                    node.on_placement_changed(cx);
                 }
             }
             ControlMessage::HandoffRequest {
@@ -543,10 +574,7 @@ impl State {
             JobResult::CountEvents(space, events) => {
                 node.heartbeats.on_counted(&space, events.ok(), cluster, cx);
             }
-            JobResult::ShareErasures(result) => {
-                let result = result.map(|erased| node.on_erased_spaces(erased, cx));
-                node.erasures.on_run_ended(result, cx);
-            }
+            JobResult::ShareErasures(result) => node.erasures.on_run_ended(result, cx),
             JobResult::ReadErasure { list, call, done } => {
                 self.commands.on_erasure_read(call, &list, done, node, cx);
             }
@@ -558,6 +586,7 @@ impl State {
                 if result.is_ok() {
                     let overrides = node.spaces.selection().without_override(&space);
                     node.spaces.set_overrides(overrides);
+                    node.refresh_spaces(cx);
                     cx.save_soon();
                 }
                 node.handoffs.on_deleted(&space, result, cx);
@@ -568,7 +597,7 @@ impl State {
                 space,
                 result,
             } => {
-                let check = if node.spaces.replicated().contains(&space) {
+                let check = if node.spaces.is_offered(&space) {
                     result.unwrap_or(ReplicaCheck::Damaged)
                 } else {
                     ReplicaCheck::NotReplicated

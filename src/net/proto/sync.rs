@@ -1,21 +1,25 @@
 //! Keeping each space in sync with the neighbors that replicate it.
 //!
-//! `spaces.rs` offers the spaces that `offer.rs` and `rotation.rs` allow, and subscribes to the
-//! gossip of those that `topics.rs` chooses. It starts pulls and polls when `schedule.rs` says that
-//! they are due, and `turns.rs` that no other neighbor is sending the same events. `session.rs`
-//! records which spaces may differ from a neighbor's, and `progress.rs` by how much. `barrier.rs`
-//! builds on that to wait until other nodes have all events.
+//! `spaces.rs` compares the spaces in `stored.rs` with those of each `neighbor.rs`. The lists
+//! travel as `offer.rs` describes, and `earlier.rs` serves versions that limit their length. A node
+//! subscribes to the gossip of the spaces that `topics.rs` chooses. It starts pulls and polls when
+//! `schedule.rs` says that they are due, and `turns.rs` that no other neighbor is sending the same
+//! events. `session.rs` records which spaces may differ from a neighbor's, and `progress.rs` by how
+//! much. `barrier.rs` builds on that to wait until other nodes have all events.
 //!
-//! The transport answers polls from `journal.rs`. The messages of a pull are not handled here, but
+//! The transport answers polls from `tracker.rs`. The messages of a pull are not handled here, but
 //! in `replica/pull.rs`.
 
 pub(super) mod barrier;
-pub(super) mod journal;
+mod earlier;
+pub(super) mod neighbor;
 pub(super) mod offer;
+mod pending;
 pub(super) mod progress;
-mod rotation;
 pub(super) mod schedule;
 pub(super) mod session;
 pub(super) mod spaces;
+mod stored;
 pub(super) mod topics;
+pub(super) mod tracker;
 mod turns;

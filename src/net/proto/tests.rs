@@ -6,10 +6,11 @@ use libp2p::{Multiaddr, PeerId};
 
 use super::membership::roster::Heartbeat;
 use super::sync::progress::Comparison;
-use super::wire::{Contact, ControlMessage, Hello, NodeInfo, node_key};
+use super::wire::{Contact, ControlMessage, EarlierHello, Hello, NodeInfo, node_key};
 use super::{
     Action, CallId, ClusterKey, Command, Connected, ConnectionId, ControlLevel, DialId, Input,
-    JobResult, Now, Output, PullResult, Pulled, Saved, Setup, State, StoredSpaces, TICK, Ticket,
+    JobResult, Now, OfferReceiver, Output, PullResult, Pulled, Saved, Setup, SpaceState, State,
+    StoredSpaces, TICK, Ticket,
 };
 use crate::model::{ReplicaId, SpaceName};
 use crate::process::{Admission, PeerState, PeerStatus, Traffic};
@@ -32,10 +33,7 @@ impl Test {
 
     /// Starts a node that has `events` events in [`space`].
     fn with_events(events: u64) -> Self {
-        let mut test = Self::with_spaces(StoredSpaces {
-            existing: vec![space()],
-            ..StoredSpaces::default()
-        });
+        let mut test = Self::with_spaces(vec![(space(), SpaceState::Filled)]);
         test.handle(Input::JobDone(JobResult::CountEvents(space(), Ok(events))));
         test
     }
@@ -129,11 +127,13 @@ impl Test {
         self.connect(peer, key, None);
         self.accept(peer);
         self.handle(Input::ControlStream(peer, ControlLevel::Overlay));
-        let hello = Hello {
+        let hello = EarlierHello {
             spaces: vec![space()],
-            ..Hello::default()
+            ..EarlierHello::default()
         };
+        let (hello, offer) = OfferReceiver::new(0).receive_earlier(hello).unwrap();
         self.handle(Input::Hello(peer, hello));
+        self.handle(Input::Offer(peer, offer));
         self.handle(Input::Compared {
             peer,
             space: space(),
@@ -491,7 +491,6 @@ fn a_barrier_awaits_the_reply_of_a_peer_that_has_lost_its_other_neighbors() {
     let peer = PeerId::random();
     let hello = |peers| {
         let hello = Hello {
-            spaces: vec![space()],
             peers,
             ..Hello::default()
         };

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use super::links::address::is_dialable;
 use super::links::overlay::NodeKey;
 use super::membership::roster::Heartbeat;
-pub use crate::model::SPACES_MAX;
 use crate::model::codec::{digest, encode, encoded_length};
 use crate::model::{ReplicaId, SpaceName};
 use crate::net::error::invalid;
@@ -24,12 +23,17 @@ use crate::writer::{ReplicaCheck, SpaceVersions};
 pub const NAME_MAX: usize = 256;
 /// The longest zone name, in bytes.
 pub const ZONE_MAX: usize = 64;
-/// The most hidden spaces that a node replicates besides the member list: the tombstones of each
-/// application space, and a margin for the settings and for tombstones that arrive first.
-pub const HIDDEN_MAX: usize = SPACES_MAX + 64;
-/// The most spaces that a [`Hello`] lists, including the member list.
-pub const OFFERED_MAX: usize = SPACES_MAX + HIDDEN_MAX + 1;
-/// The value of [`OFFERED_MAX`] before version 7 of the sync protocol.
+/// The most spaces that a node offers, which is as many as its log can number.
+pub const OFFERED_MAX: usize = 65_535;
+/// The changes that a node puts into one [`Offer`]. With the longest names, they fit in one frame.
+pub const OFFER_PAGE: usize = 512;
+/// The most names in the answer to a poll. The longest ones then take half of a message.
+pub const CHANGED_MAX: usize = 8192;
+/// The most application spaces with patterns that versions 7 and 8 of the sync protocol replicate.
+const EARLIER_SPACES_MAX: usize = 1024;
+/// The most spaces in an [`EarlierHello`]: those, their tombstones, a margin, and the member list.
+pub const HELLO_SPACES_MAX: usize = 2 * EARLIER_SPACES_MAX + 64 + 1;
+/// The value of [`HELLO_SPACES_MAX`] before version 7 of the sync protocol.
 pub const EARLIER_OFFERED_MAX: usize = 1024;
 /// The most requests in a [`StreamMessage::Batch`], which one job of the writer thread handles.
 pub const BATCH_SPACES_MAX: usize = 256;
@@ -44,7 +48,7 @@ pub const CONTACTS_MAX: usize = 64;
 pub const INFO_ADDRESSES_MAX: usize = 4;
 /// The most [`NodeInfo`]s in one message.
 pub const INFOS_MAX: usize = 64;
-/// The most keys in a [`SpaceSet`]. A full directory then takes about 100 MB.
+/// The most keys in an [`Announcement`]. A full directory then takes about 100 MB.
 pub const SET_KEYS_MAX: usize = 2048;
 
 /// Fails if a zone name is too long.
@@ -61,9 +65,15 @@ pub fn check_zone(zone: &str) -> crate::writer::Result<()> {
 /// A message from the node that opened a sync stream.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum StreamMessage {
-    /// Sent first, and again after each change.
-    #[serde(rename = "h")]
+    /// Sent first, and again after each change. Sent only with version 9 or later.
+    #[serde(rename = "g")]
     Hello(Hello),
+    /// Sent after the first hello, and after each change. Sent only with version 9 or later.
+    #[serde(rename = "o")]
+    Offer(Offer),
+    /// Takes the place of both before version 9.
+    #[serde(rename = "h")]
+    EarlierHello(EarlierHello),
     /// A step of a pull. The other node replies with [`Response`]s.
     #[serde(rename = "r")]
     Request(SpaceName, Request),
@@ -78,7 +88,8 @@ pub enum StreamMessage {
     #[serde(rename = "b")]
     Batch(Vec<(SpaceName, Request)>),
     /// Asks which spaces have changed since they were last pulled on this stream. The other node
-    /// replies with a list of names. Sent only with version 7 or later.
+    /// replies with a list of names, which is incomplete if it has [`CHANGED_MAX`]. Sent only with
+    /// version 7 or later.
     #[serde(rename = "p")]
     Poll,
 }
@@ -97,6 +108,68 @@ pub fn response_size(response: &Response) -> usize {
 pub struct Hello {
     /// The name chosen by the node's operator.
     pub name: String,
+    /// Whether the node also replicates any space that others create.
+    pub all_spaces: bool,
+    /// The node's neighbors.
+    pub peers: Vec<Contact>,
+}
+
+/// Changes to the list of spaces that a node has and replicates. On each stream, that list is empty
+/// at first.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Offer {
+    /// The current state of each space that has changed.
+    pub changes: Vec<(SpaceName, Availability)>,
+    /// Whether the receiver now has the whole list. Otherwise another offer follows at once.
+    pub is_complete: bool,
+}
+
+/// Whether a node offers a space.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Availability {
+    /// Neighbors may pull the space, and create it if they select it.
+    #[serde(rename = "u")]
+    Used,
+    /// Neighbors may pull the space, but should not create it, because it has no events.
+    #[serde(rename = "n")]
+    Unused,
+    /// The node does not offer the space.
+    #[serde(rename = "w")]
+    Withdrawn,
+}
+
+/// What a version before 9 of the sync protocol accepts in an [`EarlierHello`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct HelloLimit {
+    /// The most spaces.
+    pub spaces: usize,
+    /// The most application spaces that its nodes replicate. `None` if hidden ones count too.
+    pub applications: Option<usize>,
+    /// Whether it knows [`EarlierHello::unused`].
+    pub has_unused: bool,
+}
+
+impl HelloLimit {
+    /// The limit of a version, or `None` if that version has [`Offer`]s.
+    pub fn of(version: u32) -> Option<Self> {
+        let (spaces, applications) = match version {
+            ..=6 => (EARLIER_OFFERED_MAX, None),
+            7 | 8 => (HELLO_SPACES_MAX, Some(EARLIER_SPACES_MAX)),
+            9.. => return None,
+        };
+        Some(Self {
+            spaces,
+            applications,
+            has_unused: version >= 6,
+        })
+    }
+}
+
+/// A [`Hello`] with the whole list of spaces.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct EarlierHello {
+    /// The name chosen by the node's operator.
+    pub name: String,
     /// The spaces that the node has and replicates.
     pub spaces: Vec<SpaceName>,
     /// Whether the node also replicates any space that others create.
@@ -108,13 +181,6 @@ pub struct Hello {
     /// later.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unused: BTreeSet<SpaceName>,
-}
-
-impl Hello {
-    /// Whether the lists of spaces and neighbors are within their limits.
-    pub fn has_valid_lists(&self) -> bool {
-        self.spaces.len().max(self.unused.len()) <= OFFERED_MAX && self.peers.len() <= CONTACTS_MAX
-    }
 }
 
 /// A node and its addresses.
@@ -297,6 +363,16 @@ impl SpaceSet {
         }
     }
 
+    /// Returns the set with as many of its keys as an [`Announcement`] has room for.
+    #[must_use]
+    pub fn truncated(&self) -> Self {
+        let keys = self.listed().iter().copied().take(SET_KEYS_MAX).collect();
+        match self {
+            Self::Only(_) => Self::Only(keys),
+            Self::AllExcept(_) => Self::AllExcept(keys),
+        }
+    }
+
     /// The keys that the set lists, either as its members or as its exceptions.
     pub fn listed(&self) -> &BTreeSet<SpaceKey> {
         match self {
@@ -315,11 +391,17 @@ pub struct Announcement {
     pub version: u64,
     /// The same hash as [`NodeInfo::spaces`].
     pub group: u64,
-    /// The spaces that the node replicates.
+    /// The spaces that the node replicates, unless there are too many: see
+    /// [`Announcement::complete_spaces`].
     pub spaces: SpaceSet,
 }
 
 impl Announcement {
+    /// The spaces that the node replicates. `None` if the set is full, and so may be truncated.
+    pub fn complete_spaces(&self) -> Option<&SpaceSet> {
+        (self.spaces.listed().len() < SET_KEYS_MAX).then_some(&self.spaces)
+    }
+
     /// Whether all fields are within their limits.
     pub fn is_valid(&self) -> bool {
         let addresses = &self.contact.addresses;

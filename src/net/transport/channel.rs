@@ -3,9 +3,8 @@
 //! Frames are read and written with a timeout, so a stalled peer cannot hold resources forever.
 //! Semaphores in [`Shared`] bound the memory that all peers together can make this node use.
 
-use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -24,10 +23,9 @@ use super::trace::UnreportedArrivals;
 use crate::model::SpaceName;
 use crate::model::codec::{self, Assembler, FRAME_MAX, HEADER};
 use crate::net::proto::backoff::back_off;
-use crate::net::proto::wire::Hello;
-use crate::net::proto::{Input, Journal};
+use crate::net::proto::{Input, Offered};
 use crate::replica;
-use crate::writer::{self, Replicas, SpaceReplica, Writer, lock};
+use crate::writer::{self, Replicas, SpaceReplica, Writer};
 
 /// The time that a peer has to send or accept a frame, or to start a response. A frame holds up to
 /// 256 KiB, so a connection must sustain 9 KB/s.
@@ -90,11 +88,8 @@ pub struct Shared {
     pub events: EventSender,
     /// A bounded queue to the transport, which applies backpressure to peers.
     pub reports: mpsc::Sender<Event>,
-    /// This node's current greeting, which lists the spaces that peers may pull, in order.
-    pub hello: watch::Sender<Hello>,
-    /// The spaces that peers may pull in addition.
-    pub unlisted: watch::Sender<BTreeSet<SpaceName>>,
-    pub journal: Arc<Mutex<Journal>>,
+    /// This node's description, and the spaces that peers may pull.
+    pub offered: watch::Sender<Offered>,
     pub arrivals: UnreportedArrivals,
     pub long_messages: Arc<Semaphore>,
     pub full_batches: Arc<Semaphore>,
@@ -108,23 +103,12 @@ pub struct Shared {
 
 impl Shared {
     pub fn new(writer: Writer, events: EventSender, reports: mpsc::Sender<Event>) -> Self {
-        let journal = Arc::<Mutex<Journal>>::default();
-        // The writer can outlive the network.
-        let weak_journal = Arc::downgrade(&journal);
-        writer.on_commit(move |commit| {
-            if let Some(journal) = weak_journal.upgrade() {
-                lock(&journal).record(&commit.space);
-            }
-        });
-
         let semaphore = |permits| Arc::new(Semaphore::new(permits));
         Self {
             writer,
             events,
             reports,
-            hello: watch::Sender::default(),
-            unlisted: watch::Sender::default(),
-            journal,
+            offered: watch::Sender::default(),
             arrivals: UnreportedArrivals::default(),
             long_messages: semaphore(LONG_MESSAGES_MAX),
             full_batches: semaphore(FULL_BATCHES_MAX),

@@ -243,7 +243,9 @@ impl Gossip {
         }
 
         match decoded {
-            Ok((space, payload)) if self.subscription.topic(&space) == Some(topic) => {
+            Ok((space, payload))
+                if state.offers(&space) && self.subscription.topic(&space) == Some(topic) =>
+            {
                 self.apply(peer, space, payload, message.data)
             }
             // The shared topic also carries spaces that this node does not offer, or is dropping.
@@ -304,7 +306,8 @@ impl Gossip {
     pub fn on_pulled(&self, pulled: &Pulled) {
         for (space, result) in &pulled.results {
             let has_ended = matches!(result, PullResult::Ended(_));
-            let is_subscribed = self.subscription.topic(space).is_some();
+            let is_subscribed = self.subscription.topic(space).is_some()
+                && self.shared.offered.borrow().spaces().contains_key(space);
             if !has_ended || !is_subscribed || !lock(&self.early).contains(space) {
                 continue;
             }
@@ -332,7 +335,7 @@ impl Gossip {
 
 /// The topics of a subscription, by their spaces. `None` stands for the shared topic.
 fn topics_of(subscription: &Subscription) -> BTreeSet<Option<SpaceName>> {
-    let own = subscription.spaces_on(Topic::Own).cloned().map(Some);
+    let own = subscription.own_topics().iter().cloned().map(Some);
     own.chain(subscription.has_shared_topic().then_some(None))
         .collect()
 }

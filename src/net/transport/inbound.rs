@@ -1,7 +1,7 @@
 //! The inbound sync stream of a link, on which a peer pulls and sends control messages.
 //!
-//! Greetings and control messages go to the state machine. Requests go to a sync [`Server`] on the
-//! writer thread, which produces each response only after the previous one has been sent. The
+//! Hellos, offers and control messages go to the state machine. Requests go to a sync [`Server`] on
+//! the writer thread, which produces each response only after the previous one has been sent. The
 //! exception is a batch, whose first responses, up to [`BATCH_BYTES`], come from one job.
 
 mod rows;
@@ -13,7 +13,6 @@ use std::mem::take;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
-use itertools::Itertools;
 use libp2p::PeerId;
 use libp2p_stream::IncomingStreams;
 
@@ -23,9 +22,9 @@ use super::event::Event;
 use super::sync::Version;
 use crate::model::SpaceName;
 use crate::net::proto::wire::{BATCH_BYTES, BATCH_SPACES_MAX, StreamMessage, response_size};
-use crate::net::proto::{Comparison, Input, Tracker};
+use crate::net::proto::{Comparison, Input, OfferReceiver, Tracker};
 use crate::replica::{Request, Response, Server};
-use crate::writer::{Replicas, lock};
+use crate::writer::Replicas;
 
 /// The timeout for the next request. A peer that is up to date may send none.
 const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
@@ -53,14 +52,14 @@ pub async fn accept(mut incoming: IncomingStreams, shared: Shared, version: Vers
     }
 }
 
-/// Answers the requests of a peer until its stream ends.
-pub async fn serve(peer: PeerId, channel: Channel) {
+/// Answers the requests of a peer until its stream, which has this number, ends.
+pub async fn serve(peer: PeerId, stream: u64, channel: Channel) {
     let mut responder = Responder {
         peer,
         rows: RowBudget::new(channel.shared.rows.clone()),
         channel,
         spaces: BTreeMap::new(),
-        offered_there: Vec::new(),
+        offers: OfferReceiver::new(stream),
         tracker: Tracker::default(),
     };
     let Err(fault) = responder.run().await;
@@ -73,8 +72,7 @@ struct Responder {
     channel: Channel,
     spaces: Servers,
     rows: RowBudget,
-    /// The spaces in the peer's last greeting, sorted.
-    offered_there: Vec<SpaceName>,
+    offers: OfferReceiver,
     tracker: Tracker,
 }
 
@@ -108,12 +106,20 @@ impl Responder {
             let peer = self.peer;
             let shared = &self.channel.shared;
             match message {
-                StreamMessage::Hello(hello) => {
-                    // The state machine rejects the peer otherwise.
-                    if hello.has_valid_lists() {
-                        self.offered_there = hello.spaces.iter().cloned().sorted().collect();
-                    }
+                StreamMessage::Hello(_) | StreamMessage::Offer(_)
+                    if self.channel.version.hello_limit().is_some() =>
+                {
+                    return Err(later_version());
+                }
+                StreamMessage::Hello(hello) => shared.report(Input::Hello(peer, hello)).await,
+                StreamMessage::Offer(offer) => {
+                    let offer = self.offers.receive(offer).map_err(misbehaved)?;
+                    shared.report(Input::Offer(peer, offer)).await;
+                }
+                StreamMessage::EarlierHello(hello) => {
+                    let (hello, offer) = self.offers.receive_earlier(hello).map_err(misbehaved)?;
                     shared.report(Input::Hello(peer, hello)).await;
+                    shared.report(Input::Offer(peer, offer)).await;
                 }
                 StreamMessage::Control(message) => {
                     shared.report(Input::Control(peer, message)).await;
@@ -134,10 +140,12 @@ impl Responder {
     async fn answer_poll(&mut self) -> Result<(), Fault> {
         let shared = &self.channel.shared;
         shared.flush_journal().await?;
-        let changed = self.tracker.answer(
-            &lock(&shared.journal),
-            [&shared.hello.borrow().spaces, &self.offered_there],
-        );
+        let changed = {
+            let offered = shared.offered.borrow();
+            let is_common =
+                |space: &_| offered.spaces().contains_key(space) && self.offers.contains(space);
+            self.tracker.answer(&shared.writer.journal(), is_common)
+        };
         self.channel.send(changed).await
     }
 
@@ -177,9 +185,7 @@ impl Responder {
         let shared = &self.channel.shared;
         let at = Instant::now();
         for (space, request) in &requests {
-            if shared.hello.borrow().spaces.binary_search(space).is_err()
-                && !shared.unlisted.borrow().contains(space)
-            {
+            if !shared.offered.borrow().spaces().contains_key(space) {
                 let reason = "the peer asks for a space that is not replicated";
                 return Err(io::Error::other(reason).into());
             }
@@ -187,7 +193,7 @@ impl Responder {
                 return Err(later_version());
             }
             if request.compares_versions() {
-                self.tracker.on_pull(space, &lock(&shared.journal));
+                self.tracker.on_pull(space, &shared.writer.journal());
             }
         }
 
@@ -267,7 +273,11 @@ impl Responder {
 }
 
 fn later_version() -> Fault {
-    Fault::Peer("it sent a message of a later version".into())
+    misbehaved("it sent a message of a later version")
+}
+
+fn misbehaved(reason: &str) -> Fault {
+    Fault::Peer(reason.into())
 }
 
 /// Passes requests to their servers, and collects responses until they have reached `budget` bytes.

@@ -27,8 +27,9 @@ pub struct Links {
     shared: Shared,
     control: Control,
     outbound: BTreeMap<PeerId, Outbound>,
-    /// The tasks that answer the peers' pulls.
-    inbound: BTreeMap<PeerId, Tasks>,
+    /// The tasks that answer the peers' pulls, each with the number of its stream.
+    inbound: BTreeMap<PeerId, (u64, Tasks)>,
+    inbound_count: u64,
 }
 
 /// The task that pulls from a peer and sends it control messages.
@@ -47,6 +48,7 @@ impl Links {
             control,
             outbound: BTreeMap::new(),
             inbound: BTreeMap::new(),
+            inbound_count: 0,
         }
     }
 
@@ -85,8 +87,16 @@ impl Links {
             shared: self.shared.clone(),
             version,
         };
-        self.inbound
-            .insert(peer, Tasks::with(inbound::serve(peer, channel)));
+        self.inbound_count += 1;
+        let task = Tasks::with(inbound::serve(peer, self.inbound_count, channel));
+        self.inbound.insert(peer, (self.inbound_count, task));
+    }
+
+    /// Drops the inbound stream with this number, unless it has been replaced.
+    pub fn close_stream(&mut self, peer: &PeerId, stream: u64) {
+        if matches!(self.inbound.get(peer), Some((current, _)) if *current == stream) {
+            self.inbound.remove(peer);
+        }
     }
 
     pub fn close(&mut self, peer: &PeerId) {

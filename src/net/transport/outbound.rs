@@ -30,12 +30,13 @@ use super::tap::Tapped;
 use super::tap::activity::Activity;
 use crate::model::SpaceName;
 use crate::net::proto::wire::{
-    BATCH_BYTES, BATCH_SPACES_MAX, ControlMessage, Hello, OFFERED_MAX, StreamMessage, response_size,
+    BATCH_BYTES, BATCH_SPACES_MAX, CHANGED_MAX, ControlMessage, OFFER_PAGE, StreamMessage,
+    response_size,
 };
-use crate::net::proto::{Input, Polled, PullResult, Tracker};
+use crate::net::proto::{Input, OfferSender, Offered, Polled, PullResult, Tracker};
 use crate::process::Arrivals;
 use crate::replica::{Client, Next, Outcome, Request};
-use crate::writer::{Replicas, lock};
+use crate::writer::Replicas;
 
 /// The timeout for opening a stream, because libp2p can lose one without reporting an error.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -66,14 +67,15 @@ pub async fn run(
     loop {
         failures += 1;
         if let Some(channel) = open(&shared, peer, &mut control, &activity).await {
-            let mut hello = shared.hello.subscribe();
-            hello.mark_changed();
+            let mut offered = shared.offered.subscribe();
+            offered.mark_changed();
 
             let mut puller = Puller {
                 peer,
+                offers: OfferSender::new(peer, channel.version.hello_limit(), OFFER_PAGE),
                 channel,
                 clients: BTreeMap::new(),
-                hello,
+                offered,
                 failures,
                 activity: activity.clone(),
                 is_aborted: inbox.is_aborted.clone(),
@@ -103,6 +105,9 @@ async fn open(
         }
         match timeout(OPEN_TIMEOUT, control.open_stream(peer, protocol)).await {
             Ok(Ok(stream)) => {
+                shared
+                    .report(Input::OutboundStream(peer, version.hello_limit()))
+                    .await;
                 if let Some(level) = version.control_level() {
                     shared.report(Input::ControlStream(peer, level)).await;
                 }
@@ -126,7 +131,8 @@ struct Puller {
     channel: Channel,
     /// Kept between pulls, so that state which the peer already knows is not sent again.
     clients: BTreeMap<SpaceName, Client>,
-    hello: watch::Receiver<Hello>,
+    offered: watch::Receiver<Offered>,
+    offers: OfferSender,
     /// Consecutive failed streams, counting this one in advance. A successful pull resets it to 1.
     failures: u32,
     activity: Arc<Activity>,
@@ -144,10 +150,8 @@ impl Puller {
         let mut unexpected = [0];
         loop {
             tokio::select! {
-                _ = self.hello.changed() => self.send_hello().await?,
-                Some(message) = inbox.messages.recv() => {
-                    self.channel.send(StreamMessage::Control(message)).await?;
-                }
+                _ = self.offered.changed() => self.send_offers().await?,
+                Some(message) = inbox.messages.recv() => self.send_control(message).await?,
                 Some(work) = inbox.work.recv() => {
                     match work {
                         Work::Pull(spaces) => self.pull(spaces, inbox).await?,
@@ -161,17 +165,20 @@ impl Puller {
         }
     }
 
-    async fn send_hello(&mut self) -> Result<(), Fault> {
-        let hello = self.hello.borrow_and_update().clone();
-        let hello = self.channel.version.adapt(hello);
-        self.channel.send(StreamMessage::Hello(hello)).await
+    /// Sends what has changed of this node's description and spaces.
+    async fn send_offers(&mut self) -> Result<(), Fault> {
+        loop {
+            let next = self.offers.next(&self.offered.borrow_and_update());
+            match next {
+                Some(message) => self.channel.send(message).await?,
+                None => return Ok(()),
+            }
+        }
     }
 
-    async fn update_hello(&mut self) -> Result<(), Fault> {
-        if self.hello.has_changed().unwrap_or(false) {
-            self.send_hello().await?;
-        }
-        Ok(())
+    async fn send_control(&mut self, message: ControlMessage) -> Result<(), Fault> {
+        self.send_offers().await?;
+        self.channel.send(StreamMessage::Control(message)).await
     }
 
     /// Runs a poll, and reports it to the state machine even if it fails.
@@ -180,7 +187,7 @@ impl Puller {
         let mut result = Ok(());
         if self.channel.version.has_batches() {
             match self.find_changes().await {
-                Ok(changed) => polled.changed = Some(changed),
+                Ok(changed) => polled.changed = changed,
                 Err(fault) => result = Err(fault),
             }
         }
@@ -188,18 +195,18 @@ impl Puller {
         result
     }
 
-    async fn find_changes(&mut self) -> Result<Vec<SpaceName>, Fault> {
-        self.update_hello().await?;
+    /// Returns `None` if any space may have changed.
+    async fn find_changes(&mut self) -> Result<Option<Vec<SpaceName>>, Fault> {
+        self.send_offers().await?;
         self.channel.send(StreamMessage::Poll).await?;
         self.channel.shared.flush_journal().await?;
 
-        let mut changed: Vec<SpaceName> = self.channel.receive(FRAME_TIMEOUT).await?;
-        if changed.len() > OFFERED_MAX {
+        let changed: Vec<SpaceName> = self.channel.receive(FRAME_TIMEOUT).await?;
+        if changed.len() > CHANGED_MAX {
             return Err(Fault::Peer("it reported too many changed spaces".into()));
         }
-        let journal = lock(&self.channel.shared.journal);
-        changed.extend(self.tracker.changed(&journal).iter().cloned());
-        Ok(changed)
+        let journal = self.channel.shared.writer.journal();
+        Ok(self.tracker.on_answer(&journal, changed))
     }
 
     /// Runs a batch of pulls, and reports each to the state machine even if it fails.
@@ -230,10 +237,10 @@ impl Puller {
             self.sort_out(pulls, batch);
         }
 
-        self.update_hello().await?;
+        self.send_offers().await?;
         for _ in 0..inbox.messages.len() {
             if let Ok(message) = inbox.messages.try_recv() {
-                self.channel.send(StreamMessage::Control(message)).await?;
+                self.send_control(message).await?;
             }
         }
 
@@ -311,7 +318,7 @@ impl Puller {
 
         let mut clients = Vec::new();
         for space in batch.start(count) {
-            self.tracker.on_pull(&space, &lock(&shared.journal));
+            self.tracker.on_pull(&space, &shared.writer.journal());
             let client = self.clients.remove(&space);
             let client = client.unwrap_or_else(|| Client::new(version.protocol()));
             clients.push((client, space));

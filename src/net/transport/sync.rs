@@ -9,13 +9,14 @@ use std::io;
 use libp2p::StreamProtocol;
 
 use crate::model::codec::Compression;
-use crate::net::proto::wire::Hello;
-use crate::net::proto::{ControlLevel, withhold_from_earlier};
+use crate::net::proto::ControlLevel;
+use crate::net::proto::wire::HelloLimit;
 use crate::replica::Protocol;
 use crate::writer::SpaceReplica;
 
 /// The versions of the sync protocol, newest first.
-pub const PROTOCOLS: [(StreamProtocol, Version); 8] = [
+pub const PROTOCOLS: [(StreamProtocol, Version); 9] = [
+    (StreamProtocol::new("/consilience/sync/9"), Version(9)),
     (StreamProtocol::new("/consilience/sync/8"), Version(8)),
     (StreamProtocol::new("/consilience/sync/7"), Version(7)),
     (StreamProtocol::new("/consilience/sync/6"), Version(6)),
@@ -111,17 +112,9 @@ impl Version {
         if self.0 >= 6 { ZSTD } else { Compression::LZ4 }
     }
 
-    /// Leaves out the fields and spaces that its nodes would reject.
-    pub fn adapt(self, mut hello: Hello) -> Hello {
-        if !self.has_batches() {
-            for space in withhold_from_earlier(&mut hello.spaces) {
-                hello.unused.remove(&space);
-            }
-        }
-        if self.0 < 6 {
-            hello.unused.clear();
-        }
-        hello
+    /// What its hellos can list, or `None` if it sends the spaces in offers.
+    pub fn hello_limit(self) -> Option<HelloLimit> {
+        HelloLimit::of(self.0)
     }
 }
 
@@ -150,15 +143,5 @@ mod tests {
         let true_length = u32::try_from(2 * FRAME_MAX + 5).unwrap();
         frame[HEADER..HEADER + 4].copy_from_slice(&true_length.to_le_bytes());
         assert!(Assembler::new(ZSTD).push::<String>(&frame).is_err());
-    }
-
-    #[test]
-    fn version_5_gets_a_hello_with_its_four_fields() {
-        let unused = [crate::SpaceName::new("typo").unwrap()].into();
-        let hello = Hello {
-            unused,
-            ..Hello::default()
-        };
-        assert_eq!(encode(&Version(5).adapt(hello)), b"\x94\xa0\x90\xc2\x90");
     }
 }

@@ -18,7 +18,7 @@ use super::swarm::{self, Behaviour, BehaviourEvent};
 use super::sync::PROTOCOLS;
 use crate::model::{SpaceName, codec};
 use crate::net::proto::membership::roster::{BATCH_MAX, Heartbeat};
-use crate::net::proto::wire::{ControlMessage, Hello, StreamMessage};
+use crate::net::proto::wire::{ControlMessage, EarlierHello, StreamMessage};
 use crate::net::proto::{Keys, SUBSCRIBED_MAX, Ticket};
 use crate::net::settings::Settings;
 use crate::process::{PeerState, PeerStatus};
@@ -110,7 +110,7 @@ async fn send(ticket: &Ticket, identity: &Keypair, bytes: Vec<u8>) {
                 let mut control = control.clone();
                 let bytes = bytes.clone();
                 tokio::spawn(async move {
-                    let mut stream = control.open_stream(peer, PROTOCOLS[3].0.clone()).await?;
+                    let mut stream = control.open_stream(peer, PROTOCOLS[4].0.clone()).await?;
                     stream.write_all(&bytes).await?;
                     stream.flush().await?;
                     // Keeps the stream open until the connection ends.
@@ -194,20 +194,20 @@ fn a_store_refuses_protocols_of_versions_that_cannot_read_it() {
     let runtime = runtime();
     let accepts = |protocol| runtime.block_on(accepts(&ticket, protocol));
     let accepted = || PROTOCOLS.map(|(protocol, _)| accepts(protocol));
-    assert_eq!(accepted(), [true; 8]);
+    assert_eq!(accepted(), [true; 9]);
     let observe = |new| store.space("s").unwrap().observe(new).unwrap();
     // The first stream after the change may still open, but gets no answer.
     observe(crate::Observation::new("p").text("a text"));
     accepted();
     assert_eq!(
         accepted(),
-        [true, true, true, true, true, true, true, false]
+        [true, true, true, true, true, true, true, true, false]
     );
     observe(crate::Observation::new("p").strength(0.5));
     accepted();
     assert_eq!(
         accepted(),
-        [true, true, true, true, true, false, false, false]
+        [true, true, true, true, true, true, false, false, false]
     );
 }
 
@@ -222,11 +222,11 @@ fn a_peer_that_sends_malformed_data_must_wait() {
         digests: vec![7; 8],
     };
     let request = codec::frames(&StreamMessage::Request(space, request)).concat();
-    let hello = Hello {
+    let hello = EarlierHello {
         name: "x".repeat(1000),
-        ..Hello::default()
+        ..EarlierHello::default()
     };
-    let hello = codec::frames(&StreamMessage::Hello(hello)).concat();
+    let hello = codec::frames(&StreamMessage::EarlierHello(hello)).concat();
     let heartbeat = Heartbeat {
         node: 1,
         age: 0,

@@ -1,4 +1,5 @@
-//! A thread that polls the spaces of a store, and updates their search indexes ahead of a search.
+//! A thread that polls the large spaces of a store, and updates their search indexes ahead of a
+//! search.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,7 +12,7 @@ use super::indexes::Indexes;
 use super::update::Occasion;
 use crate::model::SpaceName;
 use crate::replica::Position;
-use crate::writer::Writer;
+use crate::writer::{JournalCursor, Writer};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Smaller spaces are left to their first search, which indexes them in a few milliseconds.
@@ -94,22 +95,21 @@ impl Activity {
 
 fn run(writer: &Writer, indexes: &Indexes, stop: &AtomicBool) {
     let mut activities = BTreeMap::<SpaceName, Activity>::new();
+    let mut cursor = JournalCursor::default();
     while !stop.load(Ordering::Relaxed) {
-        let spaces = writer.spaces();
-        activities.retain(|space, _| spaces.binary_search(space).is_ok());
-
-        for space in spaces.iter().filter(|space| !space.is_local()) {
-            let Some(view) = writer.space(space) else {
-                continue;
-            };
-            let is_being_dropped = || writer.generation(space).is_err();
-            if view.patterns < PATTERNS_MIN || space.is_hidden() || is_being_dropped() {
-                continue;
+        let mut new = Vec::new();
+        for space in writer.changed_spaces(&mut cursor) {
+            match writer.space(&space) {
+                Some(view) if view.patterns >= PATTERNS_MIN && !space.is_local() => {
+                    new.push((space, Activity::new(view.unchanged_since)));
+                }
+                _ => drop(activities.remove(&space)),
             }
+        }
 
-            // The first poll cannot tell whether a bulk write is in progress.
-            let Some(activity) = activities.get_mut(space) else {
-                activities.insert(space.clone(), Activity::new(view.unchanged_since));
+        for (space, activity) in &mut activities {
+            let is_being_dropped = writer.generation(space).is_err();
+            let Some(view) = writer.space(space).filter(|_| !is_being_dropped) else {
                 continue;
             };
             if let Some(occasion) = activity.poll(view.unchanged_since)
@@ -120,6 +120,10 @@ fn run(writer: &Writer, indexes: &Indexes, stop: &AtomicBool) {
                 tracing::debug!(%error, %space, "cannot update the search index");
                 activity.failed_at = Some(Instant::now());
             }
+        }
+        // The first poll cannot tell whether a bulk write is in progress.
+        for (space, activity) in new {
+            activities.entry(space).or_insert(activity);
         }
         thread::park_timeout(POLL_INTERVAL);
     }

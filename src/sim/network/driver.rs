@@ -18,12 +18,11 @@ use super::writer::{Task, Writer};
 use crate::model::{Actor, SpaceName};
 use crate::net::proto::membership::admission::Rules;
 use crate::net::proto::membership::clone_detection::{Greeter, Greeting};
-use crate::net::proto::wire::Hello;
 use crate::net::proto::{
-    Action, Attempt, ConnectionId, DialId, Input, Journal, Keys, Output, Setup, State,
+    Action, Attempt, ConnectionId, DialId, Input, Keys, Offered, Output, Setup, State,
     Subscription, TICK,
 };
-use crate::writer::Result;
+use crate::writer::{Journal, Result};
 
 /// Something that happens to a running node.
 pub enum Event {
@@ -37,6 +36,8 @@ pub enum Event {
     Close(ConnectionId),
     /// A timer of the link to a peer has expired. Holds the timer's id.
     LinkTimer(PeerId, u64),
+    /// The link to a peer can take the next page of its offer.
+    Flush(PeerId),
     /// The link to a peer can take the next frame of a long answer.
     SendAnswers(PeerId, Stream, Vec<(SpaceName, Answer)>),
     /// The writer thread has reached a task.
@@ -80,7 +81,7 @@ impl Simulation {
             key: files.key.clone(),
             entry_points: files.entry_points,
             space_filter: files.spaces,
-            stored_spaces: machine.store.stored_spaces(),
+            stored_spaces: machine.store.all_spaces(),
             saved: files.saved,
             seed: self.random.number(),
             disabled: self.scenario.disabled,
@@ -101,14 +102,13 @@ impl Simulation {
             actor: Actor(run),
             new_actors: BTreeMap::new(),
             fences: BTreeMap::new(),
-            spaces_version: machine.store.spaces_version(),
             decisions_due: self.timeline.elapsed() + DECISION_DELAY_MAX,
             keys: Keys {
                 current: files.key,
                 joining: None,
             },
             rules: Rules::default(),
-            hello: Hello::default(),
+            offered: Offered::default(),
             subscription: Subscription::default(),
             dials: BTreeMap::new(),
             connections: BTreeMap::new(),
@@ -166,6 +166,7 @@ impl Simulation {
             Event::Tick => {
                 self.report_traffic(node);
                 self.handle(node, Input::Tick);
+                self.check_first_sync(node);
                 self.schedule(node, TICK, Event::Tick);
             }
             Event::Input(input) => self.handle(node, input),
@@ -178,6 +179,7 @@ impl Simulation {
             Event::Ping(connection) => self.ping(node, connection),
             Event::Close(connection) => self.close(node, connection),
             Event::LinkTimer(peer, timer) => self.on_link_timer(node, peer, timer),
+            Event::Flush(peer) => self.flush(node, peer),
             Event::SendAnswers(peer, stream, answers) => {
                 self.send_answers(node, peer, stream, answers);
             }
@@ -195,13 +197,11 @@ impl Simulation {
         }
     }
 
-    /// Passes an input to the state machine, preceded by the list of spaces if that has changed.
+    /// Passes an input to the state machine, preceded by the spaces that may have changed.
     pub(super) fn handle(&mut self, node: usize, input: Input) {
-        let version = self.machines[node].store.spaces_version();
-        if self.process(node).spaces_version != version {
-            self.process(node).spaces_version = version;
-            let stored = self.machines[node].store.stored_spaces();
-            self.handle(node, Input::StoredSpaces(stored));
+        let changes = self.machines[node].store.changed_spaces();
+        if !changes.is_empty() {
+            self.handle(node, Input::StoredSpaces(changes));
         }
 
         let now = self.timeline.now();
@@ -246,7 +246,8 @@ impl Simulation {
         match action {
             Action::SetKeys(keys) => self.process(node).keys = keys,
             Action::SetRules(rules) => self.process(node).rules = rules,
-            Action::SetHello(hello) => self.set_hello(node, hello),
+            Action::Offer(update) => self.update_offer(node, update),
+            Action::CloseStream(peer, stream) => self.close_stream(node, peer, stream),
             Action::Subscribe(subscription) => self.process(node).subscription = subscription,
             Action::Dial(id, target) => return self.dial(node, id, target),
             Action::Close(connection) => self.close_soon(node, connection),
@@ -265,8 +266,7 @@ impl Simulation {
             Action::AbortPull(peer) => self.abort_pull(node, peer),
             Action::Poll(peer) => return self.queue_work(node, peer, Work::Poll),
             Action::Send(peer, message) => return self.queue_message(node, peer, message),
-            Action::AllowPulls(_)
-            | Action::RequireSubscriptions(_)
+            Action::RequireSubscriptions(_)
             | Action::ThrottleDiscovery(_)
             | Action::StopDiscovery => {}
         }

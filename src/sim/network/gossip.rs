@@ -72,6 +72,7 @@ impl Simulation {
         self.cost.wire_bytes += SHORT_GOSSIP_BYTES;
         let process = self.process(node);
         let is_subscribed = gossip.key == process.keys.current
+            && process.state.offers(&gossip.space)
             && process.subscription.topic(&gossip.space) == Some(gossip.topic);
         if is_subscribed && process.seen_gossip.insert(gossip.id) {
             if process.state.forwards_gossip() {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::calls::Promise;
 use super::driver::Exit;
 use super::machine::{Files, Machine, generate_key, generate_peer_id};
+use super::offers::OfferFaults;
 use super::store::Store;
 use super::{FOUNDER, Simulation};
 use crate::model::{ReplicaId, SpaceName};
@@ -41,6 +42,7 @@ pub struct Faults {
     pub earlier_streams: u64,
     /// See [`PlantedBug::ConfirmWhileFenced`](super::PlantedBug::ConfirmWhileFenced).
     pub confirms_while_fenced: bool,
+    pub offers: OfferFaults,
     /// The nodes on one side of the latest partition.
     side: BTreeSet<usize>,
     partition_end: Duration,
@@ -58,6 +60,7 @@ impl Faults {
             failed_saves: random.pick(&[0, 5, 30]),
             earlier_streams: 10,
             confirms_while_fenced: false,
+            offers: OfferFaults::NONE,
             side: BTreeSet::new(),
             partition_end: Duration::ZERO,
         }
@@ -129,6 +132,7 @@ impl Simulation {
         self.faults.lost_dials = 0;
         self.faults.failed_tasks = 0;
         self.faults.failed_saves = 0;
+        self.faults.offers.end();
 
         for node in 0..self.machines.len() {
             if self.machines[node].process.is_none() {

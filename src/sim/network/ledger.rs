@@ -214,6 +214,7 @@ impl Simulation {
         for (node, assigned) in assigned.iter().enumerate() {
             self.check_stored_spaces(node, assigned)?;
         }
+        self.compare_lists()?;
         (0..self.machines.len()).try_for_each(|node| self.check_reported_placement(node))
     }
 

@@ -14,12 +14,11 @@ use crate::model::{Actor, ReplicaId, SpaceName};
 use crate::net::proto::links::address::tcp;
 use crate::net::proto::membership::admission::Rules;
 use crate::net::proto::membership::clone_detection::Greeter;
-use crate::net::proto::wire::Hello;
 use crate::net::proto::{
-    ClusterKey, ConnectionId, DialId, Journal, Keys, Saved, State, Subscription,
+    ClusterKey, ConnectionId, DialId, Keys, Offered, Saved, State, Subscription,
 };
 use crate::sim::Random;
-use crate::writer::SpaceVersions;
+use crate::writer::{Journal, SpaceVersions};
 
 pub const PORT: u16 = 4747;
 /// The default of [`Machine::frame_time`], which is about 8 Mbit/s.
@@ -32,6 +31,8 @@ pub struct Machine {
     pub is_dialable: bool,
     /// While a machine is off, dials time out instead of being refused.
     pub is_powered: bool,
+    /// Whether its hellos, and those that it accepts, have to list all spaces.
+    pub is_earlier: bool,
     /// The time that its link takes to send one frame of a long answer.
     pub frame_time: Duration,
     pub files: Files,
@@ -71,15 +72,13 @@ pub struct Process {
     pub new_actors: BTreeMap<SpaceName, Actor>,
     /// The spaces that are being dropped, and their events when local writes stopped.
     pub fences: BTreeMap<SpaceName, SpaceVersions>,
-    /// The [`Store::spaces_version`] that the state machine knows about.
-    pub spaces_version: u64,
     /// Until this time, the decisions in force may differ from the stored member list.
     pub decisions_due: Duration,
 
     // The transport's copies, which change only through outputs.
     pub keys: Keys,
     pub rules: Rules,
-    pub hello: Hello,
+    pub offered: Offered,
     pub subscription: Subscription,
 
     /// The dials in progress that name a peer.
@@ -102,6 +101,7 @@ impl Machine {
             address: tcp(Ipv4Addr::new(198, 18, high, low).into(), PORT),
             is_dialable: true,
             is_powered: true,
+            is_earlier: false,
             frame_time: FRAME_TIME,
             files,
             store,

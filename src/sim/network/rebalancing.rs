@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::checks::{CONVERGENCE_TIMEOUT, FINAL_BARRIER_TIMEOUT, POLL_INTERVAL};
 use super::machine::{Files, Machine, generate_key, generate_peer_id};
 use super::moves::{Move, Step};
+use super::offers::Newcomer;
 use super::store::Store;
 use super::{Scenario, Simulation};
 use crate::model::{ReplicaId, SpaceName};
@@ -28,6 +29,8 @@ const WIDE_SPACES: usize = 3;
 const WIDE_REPLICAS_MAX: usize = 48;
 /// The probability that a replica stops during a drop, in percent.
 const CRASHES_DURING_DROPS: u64 = 10;
+/// The probability of a new space in each round, in percent.
+const SIGN_UPS: u64 = 10;
 
 /// Determines a run with run-time placement completely.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +43,9 @@ pub struct Rebalancing {
     pub spaces_per_node: usize,
     /// The number of further nodes, which replicate every space.
     pub full_nodes: usize,
+    /// Whether those create further spaces, and another one joins. Lists of spaces then take many
+    /// pages, which can be delayed, and some nodes may have an earlier version.
+    pub has_sign_ups: bool,
     /// A bug to plant in all nodes.
     pub bug: Option<PlantedBug>,
 }
@@ -51,6 +57,8 @@ pub enum PlantedBug {
     Without(Safeguard),
     /// A store confirms a handoff while it is dropping the same space.
     ConfirmWhileFenced,
+    /// A new stream carries only the changes that the previous one has not been sent.
+    ResumeOffers,
 }
 
 /// The statistics of a successful [`Rebalancing`].
@@ -101,6 +109,7 @@ impl Rebalancing {
         match self.bug {
             Some(PlantedBug::Without(safeguard)) => simulation.scenario.disabled = Some(safeguard),
             Some(PlantedBug::ConfirmWhileFenced) => simulation.faults.confirms_while_fenced = true,
+            Some(PlantedBug::ResumeOffers) => simulation.faults.offers.resumes = true,
             None => {}
         }
         simulation
@@ -114,7 +123,13 @@ impl Simulation {
         let failed_tasks = mem::take(&mut faults.failed_tasks);
         let failed_saves = mem::take(&mut faults.failed_saves);
 
-        let spaces = self.place_spaces(scenario);
+        let mut spaces = self.place_spaces(scenario);
+        if scenario.has_sign_ups {
+            let earlier = self.random.pick(&[0, 0, 20, 50]);
+            for machine in &mut self.machines {
+                machine.is_earlier = self.random.percent(earlier);
+            }
+        }
         self.start_gradually()?;
         self.settle(&spaces[0])?;
 
@@ -130,7 +145,14 @@ impl Simulation {
 
         let mut moves = self.plan_moves(&spaces, first_added);
         let faults_end = self.now() + Duration::from_millis(FAULTS_MS);
+        if scenario.has_sign_ups {
+            self.faults.offers.begin();
+            self.add_newcomer();
+        }
         while self.now() < faults_end {
+            if scenario.has_sign_ups {
+                self.sign_up(&mut spaces);
+            }
             self.inject_faults();
             self.run_round(&spaces, &mut moves, CRASHES_DURING_DROPS)?;
         }
@@ -214,6 +236,50 @@ impl Simulation {
         node
     }
 
+    /// Starts a node that replicates every space, and has none yet.
+    fn add_newcomer(&mut self) {
+        let used = |machine: &Machine| {
+            let spaces = self.ledger.replicas.keys().cloned();
+            spaces
+                .filter(|space| !machine.store.versions(space).is_empty())
+                .collect()
+        };
+        let spaces = self.machines.iter().map(used).collect();
+        let node = self.add_machine(None);
+        self.newcomer = Some(Newcomer { node, spaces });
+
+        let now = self.now();
+        for nodes in self.ledger.replicas.values_mut() {
+            nodes.insert(node, now);
+        }
+        self.start(node);
+    }
+
+    /// May create a space on one of the nodes that select all.
+    fn sign_up(&mut self, spaces: &mut Vec<SpaceName>) {
+        let mut nodes: Vec<_> = (0..self.machines.len()).collect();
+        let checked = self.random.pick(&nodes);
+        self.check_reconciled(checked);
+
+        nodes.retain(|node| self.machines[*node].files.spaces.is_none());
+        let node = self.random.pick(&nodes);
+        if self.machines[node].process.is_none() || !self.random.percent(SIGN_UPS) {
+            return;
+        }
+        self.totals.count("sign-ups");
+        let space = SpaceName::new(&format!("space-{}", spaces.len())).expect("the name is valid");
+        let replicas = nodes.iter().map(|node| (*node, Duration::ZERO)).collect();
+        self.ledger.replicas.insert(space.clone(), replicas);
+        self.machines[node].store.create(space.clone());
+        self.try_write(node, &space);
+        spaces.push(space);
+
+        if self.random.percent(20) {
+            let timeout = self.delay(10_000);
+            self.write_and_wait(node, timeout);
+        }
+    }
+
     fn start_gradually(&mut self) -> Result<(), Failure> {
         let per_round = self.machines.len().div_ceil(START_ROUNDS);
         for node in 0..self.machines.len() {
@@ -243,6 +309,9 @@ impl Simulation {
             self.advance(POLL_INTERVAL)?;
         }
 
+        for node in 0..self.machines.len() {
+            self.check_reconciled(node);
+        }
         let passed = |simulation: &Self| simulation.totals.counts.get("barriers passed").copied();
         let passed_before = passed(self);
         let node = self.random.pick(&self.ledger.nodes_with(wide_space));

@@ -10,7 +10,7 @@ use libp2p::PeerId;
 
 use crate::model::{Actor, ReplicaId, SpaceName, Versions};
 use crate::net::member_list::{self, Reader};
-use crate::net::proto::{Comparison, MemberList, StoredSpaces};
+use crate::net::proto::{Comparison, MemberList, SpaceState, StoredSpaces};
 use crate::process::Decision;
 use crate::replica::{Memory, Replica};
 use crate::sim::Random;
@@ -22,8 +22,8 @@ const INFALLIBLE: &str = "a replica in memory does not fail";
 pub struct Store {
     spaces: BTreeMap<SpaceName, Space>,
     dropped: BTreeSet<SpaceName>,
-    /// How many spaces have been deleted so far, including tombstone spaces.
-    deletions: u64,
+    /// The spaces that may have changed since the state machine was last told.
+    touched: BTreeSet<SpaceName>,
     /// The application spaces whose data is corrupt.
     pub damaged: BTreeSet<SpaceName>,
 }
@@ -51,26 +51,27 @@ pub enum Applied {
 }
 
 impl Store {
-    /// A number that grows whenever a space is created, first used, or deleted.
-    pub fn spaces_version(&self) -> u64 {
-        (2 * self.spaces.len() - self.unused().count()) as u64 + 3 * self.deletions
+    /// Returns the state of every space, for a node that starts.
+    pub fn all_spaces(&mut self) -> StoredSpaces {
+        self.touched
+            .extend(self.spaces.keys().chain(&self.dropped).cloned());
+        self.changed_spaces()
     }
 
-    pub fn stored_spaces(&self) -> StoredSpaces {
-        StoredSpaces {
-            existing: self.names(),
-            unused: self.unused().cloned().collect(),
-            empty: self.unused().cloned().collect(),
-            dropped: self.dropped.clone(),
-        }
-    }
-
-    fn unused(&self) -> impl Iterator<Item = &SpaceName> {
-        let unused = self
-            .spaces
-            .iter()
-            .filter(|(_, space)| space.versions().is_empty());
-        unused.map(|(name, _)| name)
+    /// Returns the spaces that may have changed since the last call. None counts as having
+    /// patterns, so that earlier versions take any number of them.
+    pub fn changed_spaces(&mut self) -> StoredSpaces {
+        let touched = std::mem::take(&mut self.touched);
+        let with_state = |name| {
+            let state = match self.spaces.get(&name) {
+                _ if self.dropped.contains(&name) => SpaceState::Dropped,
+                None => SpaceState::Missing,
+                Some(space) if space.versions().is_empty() => SpaceState::Blank,
+                Some(_) => SpaceState::Empty,
+            };
+            (name, state)
+        };
+        touched.into_iter().map(with_state).collect()
     }
 
     pub fn contains(&self, name: &SpaceName) -> bool {
@@ -86,7 +87,8 @@ impl Store {
     /// Deletes an application's space with its tombstones, and marks it as dropped.
     pub fn drop_space(&mut self, name: &SpaceName) {
         for name in [name, &tombstone::space_of(name)] {
-            self.deletions += u64::from(self.spaces.remove(name).is_some());
+            self.spaces.remove(name);
+            self.touched.insert(name.clone());
         }
         self.damaged.remove(name);
         self.dropped.insert(name.clone());
@@ -103,6 +105,7 @@ impl Store {
     }
 
     pub fn get_mut(&mut self, name: &SpaceName) -> Option<&mut Space> {
+        self.touched.insert(name.clone());
         self.spaces.get_mut(name)
     }
 
@@ -114,6 +117,7 @@ impl Store {
 
     /// Returns an application's space, and creates it if it is missing.
     pub fn create(&mut self, name: SpaceName) -> &mut Space {
+        self.touched.insert(name.clone());
         let space = self.spaces.entry(name);
         space.or_insert_with(|| Space::Data(Versions::new()))
     }
@@ -122,6 +126,7 @@ impl Store {
         if !self.spaces.contains_key(name) {
             let list = Space::open_members(name, Memory::default(), random);
             self.spaces.insert(name.clone(), list);
+            self.touched.insert(name.clone());
         }
     }
 
@@ -140,7 +145,7 @@ impl Store {
         Self {
             spaces,
             dropped: self.dropped.clone(),
-            deletions: 0,
+            touched: BTreeSet::new(),
             damaged: self.damaged.clone(),
         }
     }

@@ -22,12 +22,13 @@ use super::traffic::{BATCH_HEADER_BYTES, CHECK_BYTES, EVENT_BYTES, FRAME_EVENTS}
 use super::writer::Task;
 use crate::model::{SpaceName, Versions};
 use crate::net::proto::backoff::back_off;
-use crate::net::proto::wire::{ControlMessage, Hello};
+use crate::net::proto::wire::{ControlMessage, StreamMessage};
 use crate::net::proto::{
-    Comparison, ConnectionId, ControlLevel, Input, Journal, Polled, PullResult, Pulled, Tracker,
-    Transfer,
+    Comparison, ConnectionId, ControlLevel, Input, OfferReceiver, OfferSender, OfferUpdate, Polled,
+    PullResult, Pulled, Tracker, Transfer,
 };
 use crate::replica::Outcome;
+use crate::writer::Journal;
 
 // The limits of the real transport.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,7 +48,8 @@ pub struct Stream {
 pub enum Frame {
     // From the node that opens the stream.
     Open,
-    Hello(Hello),
+    /// A hello or an offer.
+    Offer(StreamMessage),
     Control(ControlMessage),
     Batch(Vec<(SpaceName, Versions)>),
     Poll,
@@ -83,9 +85,9 @@ impl Work {
 }
 
 /// What a node remembers about an inbound stream.
-#[derive(Default)]
 pub struct Served {
-    offered_there: Vec<SpaceName>,
+    number: u64,
+    pub offers: OfferReceiver,
     tracker: Tracker,
 }
 
@@ -98,7 +100,9 @@ pub struct Link {
     /// The id of the only timer that counts. It ends the backoff, or else fails the stream.
     timer: Option<u64>,
     failures: u32,
-    has_sent_hello: bool,
+    pub offers: Option<OfferSender>,
+    /// The stream carries nothing before this time.
+    pub paused_until: Duration,
     /// The version vectors that the peer has cached for this stream. Real requests carry only the
     /// rows that have changed, so they cannot remove a row.
     sent_versions: BTreeMap<SpaceName, Versions>,
@@ -131,11 +135,17 @@ impl Simulation {
         }
     }
 
-    pub(super) fn set_hello(&mut self, node: usize, hello: Hello) {
-        self.process(node).hello = hello;
+    pub(super) fn close_stream(&mut self, node: usize, peer: PeerId, number: u64) {
+        if matches!(self.process(node).served.get(&peer), Some(served) if served.number == number) {
+            self.fail_inbound(node, peer);
+        }
+    }
+
+    pub(super) fn update_offer(&mut self, node: usize, update: OfferUpdate) {
+        self.process(node).offered.update(update);
+        // A stream runs only after all outputs of an input have been performed.
         for peer in self.process(node).neighbors() {
-            self.link(node, peer).has_sent_hello = false;
-            self.flush(node, peer);
+            self.schedule(node, Duration::ZERO, Event::Flush(peer));
         }
     }
 
@@ -200,27 +210,25 @@ impl Simulation {
         let is_outbound = self.is_outbound(node, peer, stream);
         match frame {
             Frame::Open => self.accept_stream(node, peer, stream),
-            Frame::Hello(hello) if is_inbound => {
-                let served = self.process(node).served.entry(peer).or_default();
-                served.offered_there.clone_from(&hello.spaces);
-                self.handle(node, Input::Hello(peer, hello));
-            }
+            Frame::Offer(message) if is_inbound => self.on_offer(node, peer, message),
             Frame::Control(message) if is_inbound => {
                 self.handle(node, Input::Control(peer, message));
             }
             Frame::Poll if is_inbound => {
                 let process = self.process(node);
-                let served = process.served.entry(peer).or_default();
-                let offers = [&process.hello.spaces[..], &served.offered_there];
-                let changed = served.tracker.answer(&process.journal, offers);
+                let served = process.served.get_mut(&peer).expect("the stream is served");
+                let is_common = |space: &_| {
+                    process.offered.spaces().contains_key(space) && served.offers.contains(space)
+                };
+                let changed = served.tracker.answer(&process.journal, is_common);
                 self.send_frame(node, stream, Frame::Changed(changed));
             }
             Frame::Batch(pulls) if is_inbound => {
                 self.cost.wire_bytes += BATCH_HEADER_BYTES + CHECK_BYTES * pulls.len() as u64;
                 let process = self.process(node);
-                let served = process.served.entry(peer).or_default();
+                let served = process.served.get_mut(&peer).expect("the stream is served");
                 for (space, _) in &pulls {
-                    if !process.hello.spaces.contains(space) {
+                    if !process.offered.spaces().contains_key(space) {
                         return self.fail_inbound(node, peer);
                     }
                     served.tracker.on_pull(space, &process.journal);
@@ -242,6 +250,7 @@ impl Simulation {
                 link.opened = Some(now);
                 link.has_polls = has_polls;
                 link.timer = None;
+                self.begin_offers(node, peer, stream);
                 self.handle(
                     node,
                     Input::ControlStream(peer, ControlLevel::Subscriptions),
@@ -392,7 +401,7 @@ impl Simulation {
         self.end_work(node, peer, Input::Pulled(pulled));
     }
 
-    fn end_poll(&mut self, node: usize, peer: PeerId, mut changed: Vec<SpaceName>) {
+    fn end_poll(&mut self, node: usize, peer: PeerId, changed: Vec<SpaceName>) {
         if !changed.is_empty() {
             self.totals.count("polls that found changes");
         }
@@ -401,11 +410,11 @@ impl Simulation {
             return;
         };
 
-        changed.extend(link.tracker.changed(journal).iter().cloned());
+        let changed = link.tracker.on_answer(journal, changed);
         let polled = Polled {
             peer,
             started,
-            changed: link.has_polls.then_some(changed),
+            changed: changed.filter(|_| link.has_polls),
         };
         self.end_work(node, peer, Input::Polled(polled));
     }
@@ -437,7 +446,7 @@ impl Simulation {
         let jitter = u32::try_from(self.random.number() >> 32).unwrap_or_default();
         let link = self.link(node, peer);
         link.opened = None;
-        link.has_sent_hello = false;
+        link.paused_until = Duration::ZERO;
         link.sent_versions.clear();
         link.tracker = Tracker::default();
         link.failures += 1;
@@ -453,7 +462,7 @@ impl Simulation {
         }
     }
 
-    fn fail_inbound(&mut self, node: usize, peer: PeerId) {
+    pub(super) fn fail_inbound(&mut self, node: usize, peer: PeerId) {
         if let Some(stream) = self.process(node).inbound.remove(&peer) {
             self.send_frame(node, stream, Frame::Reset);
         }
@@ -464,7 +473,13 @@ impl Simulation {
         if self.process(node).state.is_connected(&peer) {
             self.fail_inbound(node, peer);
             self.process(node).inbound.insert(peer, stream);
-            self.process(node).served.remove(&peer);
+            let number = self.new_id();
+            let served = Served {
+                number,
+                offers: OfferReceiver::new(number),
+                tracker: Tracker::default(),
+            };
+            self.process(node).served.insert(peer, served);
         } else {
             self.send_frame(node, stream, Frame::Reset);
         }
@@ -472,7 +487,7 @@ impl Simulation {
     }
 
     /// Sends what is queued for a peer, if the stream is open and idle.
-    fn flush(&mut self, node: usize, peer: PeerId) {
+    pub(super) fn flush(&mut self, node: usize, peer: PeerId) {
         let now = self.timeline.now().instant;
         let link = self.process(node).links.get_mut(&peer);
         let Some(link) = link.filter(|link| link.running.is_none()) else {
@@ -482,15 +497,15 @@ impl Simulation {
             return;
         };
 
-        let has_sent_hello = mem::replace(&mut link.has_sent_hello, true);
+        if !self.send_offers(node, peer, stream) {
+            return;
+        }
+
+        let link = self.link(node, peer);
         let messages = mem::take(&mut link.messages);
         let work = link.queued.pop_front();
         link.running = work.clone().map(|work| (work, now));
 
-        if !has_sent_hello {
-            let hello = self.process(node).hello.clone();
-            self.send_frame(node, stream, Frame::Hello(hello));
-        }
         for message in messages {
             self.send_frame(node, stream, Frame::Control(message));
         }
@@ -516,13 +531,13 @@ impl Simulation {
         (space, cached.clone())
     }
 
-    fn set_link_timer(&mut self, node: usize, peer: PeerId, delay: Duration) {
+    pub(super) fn set_link_timer(&mut self, node: usize, peer: PeerId, delay: Duration) {
         let timer = self.new_id();
         self.link(node, peer).timer = Some(timer);
         self.schedule(node, delay, Event::LinkTimer(peer, timer));
     }
 
-    fn send_frame(&mut self, node: usize, stream: Stream, frame: Frame) {
+    pub(super) fn send_frame(&mut self, node: usize, stream: Stream, frame: Frame) {
         self.send(node, stream.connection, Packet::Stream(stream.id, frame));
     }
 
@@ -535,8 +550,13 @@ impl Simulation {
         link.is_some_and(|link| link.stream == Some(stream))
     }
 
-    fn link(&mut self, node: usize, peer: PeerId) -> &mut Link {
+    pub(super) fn link(&mut self, node: usize, peer: PeerId) -> &mut Link {
         self.link_and_journal(node, peer).0
+    }
+
+    pub(super) fn served(&mut self, node: usize, peer: PeerId) -> &mut Served {
+        let served = self.process(node).served.get_mut(&peer);
+        served.expect("the caller has found the stream")
     }
 
     fn link_and_journal(&mut self, node: usize, peer: PeerId) -> (&mut Link, &Journal) {

@@ -47,6 +47,11 @@ pub enum Workload {
         /// How many nodes, other than the writer, select their spaces by name.
         selective_nodes: usize,
     },
+    /// All nodes have these many `spaces`, and one node creates another one.
+    SignUp {
+        /// The number of spaces with events.
+        spaces: usize,
+    },
     /// A node returns, and lacks what one link can carry in `download`.
     LongSync {
         /// The time that a single peer needs.
@@ -65,6 +70,10 @@ pub struct Cost {
     pub duplicate_bytes: u64,
     /// The bytes of all gossip and pulls, with their headers, if events are short.
     pub wire_bytes: u64,
+    /// The names of spaces in all hellos and offers.
+    pub offered_names: u64,
+    /// How often a node has reconciled a space.
+    pub visited_names: u64,
     /// The time from the last write, or the return of the node, until all nodes have all events.
     pub time: Duration,
 }
@@ -104,7 +113,7 @@ impl Simulation {
         self.faults.lost_dials = 0;
         self.faults.failed_tasks = 0;
         self.faults.failed_saves = 0;
-        if let Workload::Tenants { .. } = workload {
+        if let Workload::Tenants { .. } | Workload::SignUp { .. } = workload {
             // Every poll of such a stream would pull all spaces.
             self.faults.earlier_streams = 0;
         }
@@ -121,8 +130,12 @@ impl Simulation {
         {
             self.create_tenants(spaces, selective_nodes)?;
         }
+        if let Workload::SignUp { spaces } = workload {
+            self.create_tenants(spaces, 0)?;
+        }
         self.advance(SETTLE)?;
         self.cost = Cost::default();
+        let earlier_visits = self.visits();
 
         match workload {
             Workload::SteadyWrites => self.write_steadily(&space)?,
@@ -139,6 +152,10 @@ impl Simulation {
                     self.write(FOUNDER, space.clone());
                 }
             }
+            Workload::SignUp { spaces } => {
+                space = tenant(spaces);
+                self.write(FOUNDER, space.clone());
+            }
             Workload::LongSync {
                 download,
                 slow_peers,
@@ -151,7 +168,13 @@ impl Simulation {
         }
         self.cost.time = self.now().saturating_sub(start);
         self.advance(SETTLE)?;
+        self.cost.visited_names = self.visits().saturating_sub(earlier_visits);
         Ok(self.cost)
+    }
+
+    fn visits(&self) -> u64 {
+        let processes = self.machines.iter().flat_map(|machine| &machine.process);
+        processes.map(|process| process.state.visits()).sum()
     }
 
     fn create_tenants(&mut self, count: usize, selective_nodes: usize) -> Result<(), Failure> {

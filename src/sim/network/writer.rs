@@ -18,7 +18,6 @@ use super::store::{Applied, Delta, Space};
 use super::streams::{Request, Response};
 use crate::model::{Actor, SpaceName};
 use crate::net::proto::{Input, Job, JobResult};
-use crate::replica::erasure::ErasedSpaces;
 use crate::sim::Random;
 use crate::writer::Result;
 
@@ -183,7 +182,7 @@ impl Simulation {
                 list,
                 call,
             },
-            Job::ShareErasures(_) => JobResult::ShareErasures(Ok(ErasedSpaces::default())),
+            Job::ShareErasures(_) => JobResult::ShareErasures(Ok(())),
             Job::AddSpace(call, space) => JobResult::AddSpace(call, self.add_space(node, space)),
             Job::BeginDrop(space) => {
                 let result = self.begin_drop(node, &space);

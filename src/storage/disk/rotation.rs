@@ -111,7 +111,7 @@ impl Disk {
             return Ok(false);
         };
 
-        // This comes first, because it can fail. Peers would then wait for the deleted events.
+        // This comes first, because it can fail. Peers would otherwise wait for deleted events.
         self.update_complete_from(end)?;
 
         // The file may be gone even after an error.

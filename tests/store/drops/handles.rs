@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use consilience::exchange::Exchanger;
 use consilience::replica::{Client, Next, Server};
+use consilience::writer::JournalCursor;
 use consilience::{Change, ErrorKind, Observation, Store, Versions};
 
 use super::{
@@ -126,9 +127,11 @@ fn handles_fail_after_a_drop_and_work_without_stale_state_after_an_add() {
     }
     let snapshot = Arc::downgrade(&spaces[0].snapshot().unwrap());
 
-    let version = writer.spaces_version();
+    let mut seen = JournalCursor::default();
+    assert!(writer.changed_spaces(&mut seen).contains(&name("s/t")));
     drop_space(&writer, "s");
-    assert_ne!(writer.spaces_version(), version);
+    let changed = writer.changed_spaces(&mut seen);
+    assert!(changed.contains(&name("s")) && !changed.contains(&name("s/t")));
     assert_eq!(writer.dropped_spaces(), ["s"]);
     assert_eq!(store.spaces().unwrap(), [".feed/s/t/engine", "s/t"]);
     assert!(snapshot.upgrade().is_none(), "the cache is freed");
@@ -149,9 +152,9 @@ fn handles_fail_after_a_drop_and_work_without_stale_state_after_an_add() {
     assert_dropped(wait(|done| writer.submit_space(name("s"), done)));
     assert_eq!(store.status().unwrap().spaces.len(), 2);
 
-    let version = writer.spaces_version();
+    writer.changed_spaces(&mut seen);
     add(&writer, "s").unwrap();
-    assert_ne!(writer.spaces_version(), version);
+    assert!(writer.changed_spaces(&mut seen).contains(&name("s")));
     assert!(writer.dropped_spaces().is_empty());
     for space in &spaces {
         assert!(space.current_beliefs().unwrap().is_empty());

@@ -120,7 +120,8 @@ fn check_belief(
         let words = words.find(|words| text == format!("said {words}"));
         let words = words.unwrap_or_else(|| panic!("{node}: a quote is foreign\n{belief:?}"));
         let mut hits = reader.recall_text(&words, 100)?;
-        // A pattern that has lost its embedding is a belief of its own, and can have the same quote.
+        // A pattern that has lost its embedding is a belief of its own, and can have the same
+        // quote.
         hits.retain(|hit| {
             let is_remainder = hit.belief.embedding().is_empty() || belief.embedding().is_empty();
             is_plain

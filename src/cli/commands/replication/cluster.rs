@@ -2,7 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use consilience::{Admission, Decision, ErrorKind, Membership, PeerId, PlacementState, Store};
+use consilience::{
+    Admission, Decision, ErrorKind, Membership, PeerId, PlacementState, Store, list_spaces,
+};
 use consilience_memory::home::Home;
 use consilience_memory::remotes::Location;
 use consilience_memory::sharing::describe_spaces;
@@ -123,7 +125,7 @@ fn refuse_other_spaces(
     let problem = match spaces.as_slice() {
         [] => String::new(),
         [space] => format!(", not only the space \"{space}\""),
-        spaces => format!(", not only the spaces {}", spaces.iter().join(", ")),
+        spaces => format!(", not only the spaces {}", list_spaces(spaces)),
     };
     let node = match running {
         Filter::Unknown => "the running node, which is too old to report its spaces, may replicate",
@@ -154,7 +156,7 @@ fn describe_ticket(store: &Store, filter: &Filter, scope: &Scope) -> Result<()> 
             );
         }
         Filter::Only(names) if spaces.is_empty() => {
-            let names = names.iter().filter(|name| !name.is_local()).join(", ");
+            let names = list_spaces(names.iter().filter(|name| !name.is_local()));
             say!(
                 "the ticket grants access to the spaces that this node replicates, currently empty: {names}"
             );

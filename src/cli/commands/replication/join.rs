@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use consilience::{Channel, Store, Ticket};
+use consilience::{Channel, Store, Ticket, list_spaces};
 use consilience_memory::home::{JoinOptions, JoinedCluster};
 use consilience_memory::sharing::PERSONAL;
 use consilience_memory::support::text::quoted;
@@ -220,7 +220,7 @@ fn print_joined(store: &Store, ticket: &Ticket, joined: &JoinedCluster, cli: &Cl
             say!("synced only the space \"{space}\". To keep it in sync, run `{serve}`");
         }
         Some(spaces) => {
-            let spaces = spaces.iter().join(", ");
+            let spaces = list_spaces(spaces);
             say!("synced only the spaces {spaces}. To keep them in sync, run `{serve}`");
         }
     }

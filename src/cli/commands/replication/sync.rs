@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::node::scope::report_inherited_limits;
-use consilience::{PeerStatus, SpaceName};
+use consilience::{PeerStatus, SpaceName, list_spaces};
 use consilience_memory::remotes::{Report, StaleCopy};
 use itertools::Itertools;
 use serde_json::{Value, json};
@@ -14,9 +14,6 @@ use crate::node::{home, remotes};
 use crate::options::{Cli, ClusterKey};
 use crate::stores::source::{open, open_or_create, report_local_spaces};
 use crate::ui::terminal::{say, warn_about_options};
-
-/// The most spaces that a message names.
-const NAMES_MAX: usize = 10;
 
 pub fn sync(address: Option<String>, timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
     match address {
@@ -103,14 +100,8 @@ fn report_left_out(reports: &[Report]) {
         if !memories.insert(report.link.memory_id()) {
             continue;
         }
-        let mut spaces = report.left_out.iter();
-        let listed = spaces.by_ref().take(NAMES_MAX);
-        let mut names = listed
-            .map(|(space, why)| format!("{space} ({why})"))
-            .join(", ");
-        if spaces.len() > 0 {
-            names = format!("{names} and {} more", spaces.len());
-        }
+        let spaces = report.left_out.iter();
+        let names = list_spaces(spaces.map(|(space, why)| format!("{space} ({why})")));
         if !names.is_empty() {
             let memory = report.link.memory();
             say!("left out of the sync of \"{memory}\" with remotes: {names}");

@@ -14,8 +14,7 @@ use std::time::{Duration, Instant, SystemTime};
 use std::{fmt, fs};
 
 use consilience::exchange::{Exchanged, Exchanger};
-use consilience::{ErrorReason, SpaceName, SpacePolicy, Store, platform};
-use itertools::Itertools;
+use consilience::{ErrorReason, SpaceName, SpacePolicy, Store, list_spaces, platform};
 
 use super::folder::{FolderId, UnsavedFolder};
 use super::git::{
@@ -34,8 +33,6 @@ use crate::sync::sharing::registry::personal_directory_of;
 /// How long to wait for the sync of another process, which may be suspended.
 const LOCK_TIMEOUT: Duration = Duration::from_mins(2);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The most spaces that a status names, so that it fits into a table.
-const NAMES_MAX: usize = 3;
 
 /// A memory that may have remotes. Its store need not be open.
 #[derive(Clone, Debug)]
@@ -198,11 +195,7 @@ impl fmt::Display for LinkStatus {
         }?;
 
         if !self.left_out.is_empty() {
-            let names = self.left_out.iter().take(NAMES_MAX).join(", ");
-            write!(f, ", leaves out {names}")?;
-        }
-        if self.left_out.len() > NAMES_MAX {
-            write!(f, " and {} more", self.left_out.len() - NAMES_MAX)?;
+            write!(f, ", leaves out {}", list_spaces(&self.left_out))?;
         }
         Ok(())
     }

@@ -16,7 +16,6 @@ use crate::net::proto::backoff::Redial;
 use crate::net::proto::ids::ConnectionId;
 use crate::net::proto::input::ControlLevel;
 use crate::net::proto::saved::SavedPeer;
-use crate::net::proto::sync::topics::SUBSCRIBED_MAX;
 use crate::net::proto::time::Now;
 use crate::net::proto::wire::Hello;
 use crate::process::{Arrivals, Traffic};
@@ -163,25 +162,11 @@ impl Peer {
             .is_some_and(|link| link.control >= Some(ControlLevel::Placement))
     }
 
-    /// Whether the peer runs a version that counts hidden spaces toward its limit.
-    pub fn has_earlier_limit(&self) -> bool {
-        match self.link().and_then(|link| link.control) {
-            Some(level) => level < ControlLevel::Batches,
-            // The stream is still opening, or the peer runs a version without control messages.
-            None => self.pulls > 0,
-        }
-    }
-
-    /// Whether the peer's hello shows which gossip it receives. An earlier version with too many
-    /// spaces for its topics subscribes to those that have changed last.
+    /// Whether the peer's offer shows which gossip it receives, however many spaces it has. An
+    /// earlier version with too many for its topics subscribes to those that have changed last.
     pub fn has_known_topics(&self) -> bool {
-        match (self.link(), self.hello()) {
-            (Some(link), Some(hello)) => {
-                link.control >= Some(ControlLevel::Subscriptions)
-                    || hello.spaces.len() <= SUBSCRIBED_MAX
-            }
-            _ => false,
-        }
+        self.link()
+            .is_some_and(|link| link.control >= Some(ControlLevel::Subscriptions))
     }
 
     /// Whether the peer is about to send announcements that this node does not have.

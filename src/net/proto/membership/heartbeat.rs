@@ -4,6 +4,7 @@
 //! heartbeat names its node by a short key. When the key or its checksum is new to the receiver, it
 //! asks the sender for the node's description.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::{iter, mem};
 
@@ -16,7 +17,7 @@ use crate::net::proto::context::Context;
 use crate::net::proto::links::overlay::NodeKey;
 use crate::net::proto::links::peer::Peer;
 use crate::net::proto::output::Job;
-use crate::net::proto::wire::{ControlMessage, INFOS_MAX, NodeInfo, node_key};
+use crate::net::proto::wire::{Availability, ControlMessage, INFOS_MAX, NodeInfo, node_key};
 
 #[derive(Default)]
 pub struct Heartbeats {
@@ -32,19 +33,21 @@ pub struct Heartbeats {
 }
 
 impl Heartbeats {
-    /// Sets the spaces whose events this node's heartbeat counts.
-    pub fn set_spaces(&mut self, spaces: &BTreeSet<SpaceName>, cluster: &mut Cluster) {
-        self.event_counts.retain(|space, _| spaces.contains(space));
-        for space in spaces {
-            if !self.event_counts.contains_key(space) {
-                self.event_counts.insert(space.clone(), None);
-                self.stale_counts.insert(space.clone());
+    /// Updates the spaces whose events this node's heartbeat counts, which are the offered ones.
+    pub fn on_offered(&mut self, changes: Vec<(SpaceName, Availability)>, cluster: &mut Cluster) {
+        for (space, availability) in changes {
+            if availability == Availability::Withdrawn {
+                match self.event_counts.remove(&space) {
+                    Some(Some(count)) => self.total -= u128::from(count),
+                    Some(None) => self.uncounted -= 1,
+                    None => {}
+                }
+            } else if let Entry::Vacant(entry) = self.event_counts.entry(space.clone()) {
+                entry.insert(None);
+                self.uncounted += 1;
+                self.stale_counts.insert(space);
             }
         }
-
-        let counts = self.event_counts.values().flatten().copied();
-        self.uncounted = spaces.len() - counts.clone().count();
-        self.total = counts.map(u128::from).sum();
         cluster.own_events = self.total_events();
     }
 

@@ -142,8 +142,12 @@ impl Placement {
 
         let now_ms = milliseconds(cx.now.wall);
         let own_group = cluster.own.spaces;
-        let is_related =
-            |entry: &Announcement| entry.group == own_group || entry.spaces.overlaps(spaces);
+        let is_related = |entry: &Announcement| {
+            entry.group == own_group
+                || entry
+                    .complete_spaces()
+                    .is_none_or(|set| set.overlaps(spaces))
+        };
         let mut outbox = self.outboxes.get_mut(&from);
         let mut changed = Vec::new();
         let mut received = Vec::new();
@@ -231,7 +235,7 @@ impl Placement {
             contact: cluster.own.contact.clone(),
             version: now_ms.max(previous_version.saturating_add(1)),
             group: cluster.own.spaces,
-            spaces: spaces.clone(),
+            spaces: spaces.truncated(),
         }));
         self.last_announced = Some(cx.now.instant);
         self.flood(&[cluster.own_key()], None, cluster);

@@ -3,90 +3,116 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::SpaceName;
+use crate::model::codec::encode;
 use crate::net::proto::cluster::{Cluster, KnownNode};
 use crate::net::proto::links::peer::Peer;
 use crate::net::proto::membership::status::{is_gone, is_reachable};
 use crate::net::proto::node::Node;
 use crate::net::proto::time::Now;
-use crate::net::proto::wire::{EVERYTHING, SPACES_MAX, SpaceSet, space_key};
-use crate::process::{PlacementState, SpacePlacement};
+use crate::net::proto::wire::{EVERYTHING, SpaceSet, hash64};
+use crate::process::{PlacementChanges, PlacementCursor, PlacementState, SpacePlacement};
 
 /// The placement of every space that this node stores, selects, or has paused or dropped.
 pub fn list(node: &Node, now: Now) -> Vec<SpacePlacement> {
     let selection = node.spaces.selection();
-    let stored = node.spaces.stored().iter();
+    let stored = node.spaces.stored().names();
     let names: BTreeSet<_> = stored
         .chain(selection.filter().into_iter().flatten())
         .chain(&selection.overrides().paused)
         .chain(selection.dropped())
         .filter(|space| !space.is_local())
         .collect();
+    describe(names, node, now)
+}
 
-    let mut placements = BTreeMap::new();
-    for space in names {
-        let state = state(space, node);
-        let placement = SpacePlacement {
-            space: space.clone(),
-            state,
-            replicas: usize::from(is_replicated(space, node)),
-            unreachable: 0,
-        };
-        placements.insert(space, (space_key(space), placement));
+/// Like [`list`], for only the spaces that have changed after `cursor` if that is known.
+pub fn changes(node: &Node, cursor: Option<PlacementCursor>, now: Now) -> PlacementChanges {
+    let (journal, epoch) = node.spaces.placement_changes();
+    let state_of = |other: KnownNode<'_>| {
+        (
+            (other.key, other.group()),
+            other.announcement.map(|announcement| announcement.version),
+            is_up(&other, &node.cluster, now),
+            node.spaces.session(&other.id).is_some(),
+        )
+    };
+    let others: Vec<_> = members(&node.cluster, now).map(state_of).collect();
+    let end = PlacementCursor {
+        epoch: hash64(&encode(&(epoch, others))),
+        change: journal.end(),
+    };
+
+    let cursor = cursor.filter(|cursor| cursor.epoch == end.epoch);
+    PlacementChanges {
+        placements: match cursor {
+            Some(cursor) => describe(
+                journal.since(cursor.change).map(|(_, name)| name),
+                node,
+                now,
+            ),
+            None => list(node, now),
+        },
+        is_whole: cursor.is_none(),
+        cursor: end,
     }
+}
 
-    let cluster = &node.cluster;
-    for other in cluster.nodes() {
-        let is_member = cluster.peers.rules().allows(&other.id, now.instant);
-        if !is_member || is_gone(&other, cluster, now) && other.announcement.is_none() {
-            continue;
-        }
+fn describe<'a>(
+    spaces: impl IntoIterator<Item = &'a SpaceName>,
+    node: &Node,
+    now: Now,
+) -> Vec<SpacePlacement> {
+    let placement = |space: &SpaceName| SpacePlacement {
+        space: space.clone(),
+        state: state(space, node),
+        replicas: usize::from(node.spaces.replicates(space)),
+        unreachable: 0,
+    };
+    let mut placements: Vec<_> = spaces.into_iter().map(placement).collect();
 
-        // The spaces in a neighbor's `Hello` are more up to date than its directory entry.
-        let hello = other.peer.hello();
-        let offered: Option<BTreeSet<_>> = hello.map(|hello| hello.spaces.iter().collect());
+    for other in members(&node.cluster, now) {
         let announced = announced_spaces(&other, node);
-        let is_up = is_up(&other, cluster, now);
-        for (space, (key, placement)) in &mut placements {
-            let is_replica = match &offered {
-                Some(offered) => offered.contains(space),
-                None => announced.is_some_and(|spaces| spaces.contains(*key)),
-            };
+        let is_up = is_up(&other, &node.cluster, now);
+        for placement in &mut placements {
+            let space = &placement.space;
+            // A neighbor's offer is more up to date than its directory entry.
+            let is_replica = node.spaces.is_replica(&other.id, space).unwrap_or_else(|| {
+                announced.is_some_and(|spaces| spaces.contains(node.spaces.key(space)))
+            });
             placement.replicas += usize::from(is_replica && is_up);
             placement.unreachable += usize::from(is_replica && !is_up);
         }
     }
-
-    let placements = placements.into_values();
-    placements.map(|(_, placement)| placement).collect()
+    placements
 }
 
-/// The application spaces that are over this node's limit, or that this node and a neighbor should
-/// both offer and do not. Each comes with the limit that is the cause, if there is one.
-pub fn stranded(node: &Node, now: Now) -> BTreeMap<SpaceName, Option<String>> {
+/// The other nodes that may have replicas.
+fn members(cluster: &Cluster, now: Now) -> impl Iterator<Item = KnownNode<'_>> {
+    cluster.nodes().filter(move |other| {
+        cluster.peers.rules().allows(&other.id, now.instant)
+            && (other.announcement.is_some() || !is_gone(other, cluster, now))
+    })
+}
+
+/// The application spaces that this node and a neighbor should both offer, and do not. Each comes
+/// with the limit that is the cause, if there is one.
+pub fn stranded(node: &Node) -> BTreeMap<SpaceName, Option<String>> {
     let Node {
         cluster, spaces, ..
     } = node;
-    let owners = spaces.stored().iter().filter(|space| !space.is_local());
-    let owners: BTreeMap<_, _> = owners.map(|space| (spaces.key(space), space)).collect();
     let mut stranded = BTreeMap::new();
     for id in cluster.peers.select(Peer::is_linked) {
         let neighbor = cluster.node(id);
         let limit = spaces.limit_problem(&neighbor);
+        if limit.is_none() && spaces.is_rotating(&id) {
+            // The spaces are waiting for their turn.
+            continue;
+        }
         for space in spaces.absent(&neighbor) {
-            // Tombstones have the key of their application space.
-            let space = owners.get(&spaces.key(space)).copied().unwrap_or(space);
-            if !space.is_local() && !spaces.awaits_turn(space) {
+            let space = spaces.stored().owner_of(space).unwrap_or(space);
+            if !space.is_local() {
                 let cause: &mut Option<_> = stranded.entry(space.clone()).or_default();
                 *cause = cause.take().or_else(|| limit.clone());
-            }
-        }
-    }
-
-    if is_in_cluster(node, now) {
-        for space in spaces.stored() {
-            if !space.is_local() && spaces.is_over_limit(space) {
-                let limit = format!("a node replicates at most {SPACES_MAX} spaces");
-                stranded.insert(space.clone(), Some(limit));
             }
         }
     }
@@ -94,10 +120,7 @@ pub fn stranded(node: &Node, now: Now) -> BTreeMap<SpaceName, Option<String>> {
 }
 
 pub fn keeps_local(space: &SpaceName, node: &Node, now: Now) -> bool {
-    // An empty space needs no slot, but would lose its tombstones' replicas with its first pattern.
-    let slots = node.spaces.slots();
-    let has_slot = slots.len() < SPACES_MAX || slots.contains(&node.spaces.key(space));
-    !(is_replicated(space, node) && has_slot) && is_in_cluster(node, now)
+    !node.spaces.replicates(space) && is_in_cluster(node, now)
 }
 
 /// Whether the node knows another member, or is configured with one.
@@ -113,25 +136,24 @@ fn state(space: &SpaceName, node: &Node) -> PlacementState {
         PlacementState::Dropped
     } else if node.handoffs.is_dropping(space) {
         PlacementState::Dropping
-    } else if is_replicated(space, node) {
+    } else if node.spaces.replicates(space) {
         PlacementState::Replicated
     } else {
         PlacementState::NotReplicated
     }
 }
 
-fn is_replicated(space: &SpaceName, node: &Node) -> bool {
-    node.spaces.replicates(space) && !node.spaces.is_over_limit(space)
-}
-
-/// The spaces of another node, if they are known.
+/// The spaces that another node is known to replicate.
 fn announced_spaces<'a>(other: &KnownNode<'a>, node: &'a Node) -> Option<&'a SpaceSet> {
-    if let Some(announcement) = other.announcement {
-        return Some(&announcement.spaces);
-    }
-    match other.group()? {
-        0 => Some(&EVERYTHING),
-        group => (group == node.cluster.own.spaces).then(|| node.spaces.announced()),
+    match (other.group()?, other.announcement) {
+        (0, _) => Some(&EVERYTHING),
+        (group, _) if group == node.cluster.own.spaces => Some(node.spaces.selected()),
+        (_, None) => None,
+        // Even a truncated list names only spaces that the node has.
+        (_, Some(announcement)) => match &announcement.spaces {
+            listed @ SpaceSet::Only(_) => Some(listed),
+            SpaceSet::AllExcept(_) => announcement.complete_spaces(),
+        },
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::model::codec::encode;
 use crate::model::{Channel, SavedSpaces, SpaceName};
-use crate::net::proto::wire::{SET_KEYS_MAX, SpaceSet, hash64, space_key};
+use crate::net::proto::wire::{SpaceSet, hash64, space_key};
 use crate::tombstone;
 
 /// The spaces that [`SavedSpaces`] allows for peers, minus the dropped ones, indexed for lookups.
@@ -43,6 +43,13 @@ impl Selection {
         self.lookup.contains(space) == self.limit().is_some()
     }
 
+    /// Whether the configuration or a later change names `space`, to select or to exclude it.
+    pub fn names(&self, space: &SpaceName) -> bool {
+        self.lookup.contains(space)
+            || self.overrides.paused.contains(space)
+            || self.dropped.contains(space)
+    }
+
     /// The selected spaces. `None` if every space is selected unless it is paused or dropped.
     pub fn filter(&self) -> Option<&[SpaceName]> {
         self.limit().is_some().then_some(&self.listed)
@@ -72,16 +79,11 @@ impl Selection {
         }
     }
 
-    /// The selection in the form that is announced to other nodes.
+    /// The selection as a set of keys.
     pub fn to_set(&self) -> SpaceSet {
         let shared = self.listed.iter().filter(|space| !space.is_local());
         let settings = self.settings();
-        let keys = settings
-            .iter()
-            .chain(shared)
-            .take(SET_KEYS_MAX)
-            .map(space_key)
-            .collect();
+        let keys = settings.iter().chain(shared).map(space_key).collect();
         if self.limit().is_some() {
             SpaceSet::Only(keys)
         } else {

@@ -24,7 +24,7 @@ use crate::net::proto::membership::ticket::Ticket;
 use crate::net::proto::node::Node;
 use crate::net::proto::output::{Action, DialTarget, Job, Output, Response};
 use crate::net::proto::placement::directory::Directory;
-use crate::net::proto::wire::{SPACES_MAX, check_zone, node_key};
+use crate::net::proto::wire::{check_zone, node_key};
 use crate::process::{Decision, Joined};
 use crate::writer::{Error, ErrorKind, Result};
 
@@ -138,7 +138,7 @@ impl Commands {
             }
             Command::AddSpace(space) => {
                 node.handoffs.cancel(&space, cx);
-                match check_may_add(&space, node) {
+                match check_may_change(&space, node) {
                     Ok(()) => {
                         cx.store(Job::AddSpace(call, space.clone()));
                         self.pending.insert(call, Pending::CreateSpace(space));
@@ -516,17 +516,6 @@ fn check_may_change(space: &SpaceName, node: &Node) -> Result<()> {
     Ok(())
 }
 
-fn check_may_add(space: &SpaceName, node: &Node) -> Result<()> {
-    check_may_change(space, node)?;
-
-    if !node.spaces.replicated().contains(space) && node.spaces.slots().len() >= SPACES_MAX {
-        return Err(invalid(format!(
-            "cannot add space \"{space}\": a node replicates at most {SPACES_MAX} spaces"
-        )));
-    }
-    Ok(())
-}
-
 fn check_may_pause(space: &SpaceName, node: &Node) -> Result<()> {
     check_may_change(space, node)?;
 
@@ -540,7 +529,7 @@ fn check_may_pause(space: &SpaceName, node: &Node) -> Result<()> {
 fn check_may_drop(space: &SpaceName, node: &Node) -> Result<()> {
     check_may_change(space, node)?;
     check_is_stored(space, node)?;
-    if !node.spaces.replicated().contains(space) {
+    if !node.spaces.is_offered(space) {
         return Err(invalid(format!(
             "cannot drop space \"{space}\": it is not replicated, so no other node can take it over; \
              add it first"
@@ -553,7 +542,7 @@ fn check_is_stored(space: &SpaceName, node: &Node) -> Result<()> {
     if node.spaces.is_stored(space) {
         Ok(())
     } else {
-        Err(Error::no_space(space, node.spaces.stored()))
+        Err(Error::no_space(space, node.spaces.stored().names()))
     }
 }
 

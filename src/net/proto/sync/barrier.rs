@@ -9,11 +9,12 @@
 //! A node can pass on only the spaces that it replicates. So a node that receives a request from a
 //! neighbor with a different set of spaces relays it only to nodes that have the same set as
 //! itself. That reaches all groups to which the initiator has a link. If other groups share a space
-//! too, a second round follows that space from replica to replica.
+//! too, a second round follows that space from replica to replica. Earlier versions follow only so
+//! many spaces in one round, so further spaces get further rounds.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::mem;
 use std::time::{Duration, Instant};
+use std::{iter, mem};
 
 use libp2p::PeerId;
 
@@ -60,6 +61,8 @@ pub struct Barriers {
 struct Barrier {
     scope: Scope,
     reach: Reach,
+    /// The spaces that later rounds follow. `None` until the first round has succeeded.
+    unfollowed: Option<BTreeSet<SpaceKey>>,
     /// A neighbor is in sync once both nodes have every event that either had at this time.
     started: Instant,
     deadline: Option<Instant>,
@@ -222,7 +225,8 @@ impl Barriers {
         let position = self.seen_waves.iter().position(|(other, _)| other == wave);
         let entry = position.and_then(|position| self.seen_waves.remove(position));
         let mut seen = entry.map(|(_, seen)| seen).unwrap_or_default();
-        spaces.retain(|space| seen.len() < SET_KEYS_MAX && seen.insert(*space));
+        spaces.retain(|space| !seen.contains(space));
+        seen.extend(spaces.iter().take(SET_KEYS_MAX.saturating_sub(seen.len())));
 
         self.seen_waves.truncate(WAVES_MAX - 1);
         self.seen_waves.push_front((*wave, seen));
@@ -297,8 +301,8 @@ impl Barriers {
             }
 
             let mut status = barrier.check(cluster, spaces, cx);
-            if matches!(status, Status::InSync)
-                && let Some(indirect) = barrier.indirect_spaces(cluster, spaces, cx)
+            while matches!(status, Status::InSync)
+                && let Some(indirect) = barrier.next_indirect_spaces(cluster, spaces, cx)
             {
                 barrier.reach = Reach::Spaces {
                     wave: 0,
@@ -342,6 +346,7 @@ impl Barriers {
         self.active.push(Barrier {
             scope,
             reach,
+            unfollowed: None,
             started: now.instant,
             deadline: now.instant.checked_add(timeout),
             unsynced: BTreeSet::new(),
@@ -374,27 +379,28 @@ impl Barrier {
         }
     }
 
-    /// The spaces that need a second round, because the first one reaches only linked groups.
-    fn indirect_spaces(
-        &self,
+    /// The next spaces that need a round of their own, because the first one reaches only linked
+    /// groups.
+    fn next_indirect_spaces(
+        &mut self,
         cluster: &Cluster,
         spaces: &Spaces,
         cx: &Context,
     ) -> Option<BTreeSet<SpaceKey>> {
-        let is_first_round = matches!(
-            (self.scope, &self.reach),
-            (Scope::Cluster(_), Reach::Neighbors)
-        );
-        if !is_first_round || !cx.is_enabled(Safeguard::FollowSpaces) {
+        if !matches!(self.scope, Scope::Cluster(_)) || !cx.is_enabled(Safeguard::FollowSpaces) {
             return None;
         }
 
-        let linked = cluster.linked_groups();
-        let keys = spaces.replicated_keys();
-        let indirect: BTreeSet<_> = keys
-            .filter(|key| cluster.partners.is_indirect(*key, &linked))
+        let unfollowed = self.unfollowed.get_or_insert_with(|| {
+            let linked = cluster.linked_groups();
+            let keys = spaces.offered_keys();
+            keys.filter(|key| cluster.partners.is_indirect(*key, &linked))
+                .collect()
+        });
+        let next: BTreeSet<_> = iter::from_fn(|| unfollowed.pop_first())
+            .take(SET_KEYS_MAX)
             .collect();
-        (!indirect.is_empty()).then_some(indirect)
+        (!next.is_empty()).then_some(next)
     }
 
     /// Determines the status, and relays the barrier to neighbors that have come into sync.
@@ -427,7 +433,8 @@ impl Barrier {
                 });
                 needs.extend(self.needs(id, spaces).map(|need| (*id, need)));
             } else if peer.accepts_control()
-                && (relays && has_other_neighbors(peer, cluster) || spaces.may_have_more(id))
+                && (relays && has_other_neighbors(peer, cluster)
+                    || spaces.may_have_more(&cluster.node(*id)))
             {
                 self.send_request(*id, cluster, spaces, cx);
                 awaits_reply |= self.round.requests.get(id) != Some(&true);
@@ -473,7 +480,7 @@ impl Barrier {
         if self.follows_spaces() {
             return peer.is_linked()
                 && Some(*id) != self.parent()
-                && (peer.hello().is_none()
+                && (spaces.session(id).is_none()
                     || self.covered_spaces(id, cluster, spaces).next().is_some());
         }
 
@@ -485,10 +492,8 @@ impl Barrier {
                         && direct_state(id, peer, cluster, spaces, now) == PeerState::Connecting)
             }
             Scope::Peer { peer: target, .. } => *id == target && peer.is_linked(),
-            // The parent cannot see the spaces that this node has no room to offer.
             Scope::Relay { parent, .. } if *id == parent => {
-                let mut absent = spaces.absent(&cluster.node(parent));
-                absent.any(|space| spaces.is_over_limit(space) || spaces.awaits_turn(space))
+                spaces.has_unseen_spaces(&cluster.node(parent))
             }
             Scope::Relay { .. } => {
                 let is_excluded =

@@ -1,108 +1,339 @@
-//! The limit on replicated spaces: which spaces count toward it, and which are left out.
+//! Tells a neighbor which spaces this node replicates: the whole list once, and then its changes.
 //!
-//! A node has [`SPACES_MAX`] **slots**. An application space takes one with its first pattern, and
-//! keeps it until it is erased as a whole, paused or dropped. A space with patterns that finds no
-//! free slot is **over the limit**, and stays on this node.
+//! The transport keeps one [`Offered`] for all streams. Each outbound stream reads it through an
+//! [`OfferSender`], which sends the current state of the spaces that have changed since its last
+//! message, so nothing queues. Each inbound stream has an [`OfferReceiver`]. A stream is ordered
+//! and loses nothing, and a new one starts over.
 //!
-//! A space with neither patterns nor a slot is **dormant**. It still has removals to deliver, so it
-//! is offered as far as there is capacity: see `rotation.rs`. So is a space without a slot that an
-//! erasure request names. A tombstone space is treated like its application space.
-//!
-//! A space that was created for a neighbor is **provisional** until its first pull has ended. Its
-//! patterns may be removed by later events, so it is never over the limit, and keeps no slot while
-//! it is empty.
+//! Before version 9 of the protocol, every hello has the whole list. Both ends convert that here.
+//! If the list is too long for such a hello, `earlier.rs` chooses a part.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::LazyLock;
+use std::collections::BTreeMap;
+
+use libp2p::PeerId;
 
 use crate::model::SpaceName;
-use crate::net::proto::wire::{EARLIER_OFFERED_MAX, SPACES_MAX, SpaceKey};
-use crate::replica::erasure::ErasedSpaces;
+use crate::net::proto::wire::{
+    Availability, EarlierHello, HELLO_SPACES_MAX, Hello, HelloLimit, OFFER_PAGE, OFFERED_MAX,
+    Offer, StreamMessage,
+};
+use crate::writer::Journal;
 
-static SETTINGS: LazyLock<SpaceName> = LazyLock::new(SpaceName::settings);
+/// The spaces that a node offers. None of them is [withdrawn](Availability::Withdrawn).
+pub type SpaceList = BTreeMap<SpaceName, Availability>;
 
-/// The kinds of replicated spaces, most important first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Precedence {
-    MemberList,
-    Settings,
-    Application,
-    Tombstones,
+/// Applies one change to a list.
+pub fn set_availability(list: &mut SpaceList, space: &SpaceName, availability: Availability) {
+    match availability {
+        Availability::Withdrawn => list.remove(space),
+        _ => list.insert(space.clone(), availability),
+    };
 }
 
-pub fn precedence(space: &SpaceName) -> Precedence {
-    if !space.is_local() {
-        Precedence::Application
-    } else if space.is_membership_space() {
-        Precedence::MemberList
-    } else if *space == *SETTINGS {
-        Precedence::Settings
-    } else {
-        Precedence::Tombstones
-    }
+/// Looks a space up in a list.
+pub fn availability_in(list: &SpaceList, space: &SpaceName) -> Availability {
+    list.get(space).copied().unwrap_or(Availability::Withdrawn)
 }
 
-/// How the stored and selected spaces stand to the limit.
+/// A change to what this node tells its neighbors.
+#[derive(Debug)]
+pub enum OfferUpdate {
+    /// Replaces the node's description.
+    Hello(Hello),
+    /// Changes the availability of these spaces.
+    Spaces(Vec<(SpaceName, Availability)>),
+    /// Sets the spaces to list for a peer whose hellos have no room for all. `None` ends that.
+    Turn(PeerId, Option<SpaceList>),
+}
+
+/// What this node tells its neighbors about itself.
 #[derive(Default)]
-pub struct Allocation {
-    /// The keys of the spaces that have a slot.
-    pub slots: BTreeSet<SpaceKey>,
-    /// The spaces that are always offered.
-    pub permanent: BTreeSet<SpaceName>,
-    pub dormant: BTreeSet<SpaceName>,
-    pub over_limit: BTreeSet<SpaceName>,
+pub struct Offered {
+    hello: Hello,
+    spaces: SpaceList,
+    journal: Journal,
+    turns: BTreeMap<PeerId, SpaceList>,
+    /// The number of updates.
+    revision: u64,
 }
 
-impl Allocation {
-    /// Divides `spaces`, given who has `held` a slot so far, and which spaces have no patterns.
-    pub fn new(
-        spaces: &BTreeMap<SpaceName, SpaceKey>,
-        held: &BTreeSet<SpaceKey>,
-        empty: &BTreeSet<SpaceName>,
-        provisional: &BTreeSet<SpaceName>,
-        erased: &ErasedSpaces,
-    ) -> Self {
-        let mut applications: Vec<_> = spaces
-            .iter()
-            .filter(|(space, _)| !space.is_local())
-            .collect();
-        applications.sort_by_key(|(_, key)| !held.contains(key));
-
-        let mut allocation = Self::default();
-        let mut left_out = BTreeSet::new();
-        for (space, key) in applications {
-            let is_provisional = provisional.contains(space);
-            let keeps_slot =
-                || held.contains(key) && !is_provisional && !erased.contains_whole(space);
-            if empty.contains(space) && !keeps_slot() {
-                continue;
+impl Offered {
+    /// Applies an update, which each sender then has to pass on.
+    pub fn update(&mut self, update: OfferUpdate) {
+        self.revision += 1;
+        match update {
+            OfferUpdate::Hello(hello) => self.hello = hello,
+            OfferUpdate::Spaces(changes) => {
+                for (space, availability) in changes {
+                    set_availability(&mut self.spaces, &space, availability);
+                    self.journal.record(&space);
+                }
             }
-            if allocation.slots.len() < SPACES_MAX {
-                allocation.slots.insert(*key);
-            } else if !is_provisional && !erased.contains(space) {
-                left_out.insert(*key);
-            }
+            OfferUpdate::Turn(peer, Some(spaces)) => drop(self.turns.insert(peer, spaces)),
+            OfferUpdate::Turn(peer, None) => drop(self.turns.remove(&peer)),
         }
+    }
 
-        for (space, key) in spaces {
-            let group = if allocation.slots.contains(key) || *space == *SETTINGS {
-                &mut allocation.permanent
-            } else if left_out.contains(key) {
-                &mut allocation.over_limit
-            } else {
-                &mut allocation.dormant
-            };
-            group.insert(space.clone());
+    /// The spaces that peers may pull.
+    pub fn spaces(&self) -> &SpaceList {
+        &self.spaces
+    }
+
+    /// The spaces that `peer` is told about, if its hellos have this limit. `None` while they have
+    /// yet to be chosen.
+    pub fn listed_for(&self, peer: &PeerId, limit: Option<HelloLimit>) -> Option<&SpaceList> {
+        match limit {
+            Some(limit) if self.spaces.len() > limit.spaces => self.turns.get(peer),
+            _ => Some(&self.spaces),
         }
-        allocation
     }
 }
 
-/// Removes and returns the offered spaces for which versions of the sync protocol before 7 have no
-/// room. The remaining ones are sorted.
-pub fn withhold_from_earlier(offered: &mut Vec<SpaceName>) -> Vec<SpaceName> {
-    offered.sort_by_cached_key(precedence);
-    let withheld = offered.split_off(offered.len().min(EARLIER_OFFERED_MAX));
-    offered.sort();
-    withheld
+/// The part of [`Offered`] that one stream has carried.
+pub struct OfferSender {
+    peer: PeerId,
+    /// `None` if the peer's version has [`Offer`]s.
+    limit: Option<HelloLimit>,
+    /// The most changes in one message.
+    page_size: usize,
+    /// The [`Offered::revision`] that has been sent in full.
+    revision: Option<u64>,
+    last_hello: Option<StreamMessage>,
+    /// The end of the journal when the first page was sent.
+    started_at: Option<u64>,
+    /// The first change in the journal that has not been sent.
+    cursor: u64,
+}
+
+impl OfferSender {
+    /// Creates the sender of a new stream to `peer`.
+    pub fn new(peer: PeerId, limit: Option<HelloLimit>, page_size: usize) -> Self {
+        Self {
+            peer,
+            limit,
+            page_size,
+            revision: None,
+            last_hello: None,
+            started_at: None,
+            cursor: 0,
+        }
+    }
+
+    /// Returns the next message to send, or `None` if the peer is up to date. Any other message
+    /// must wait for that, so that the peer knows the spaces to which it refers.
+    pub fn next(&mut self, offered: &Offered) -> Option<StreamMessage> {
+        if self.revision == Some(offered.revision) {
+            return None;
+        }
+        let hello = self.hello(offered)?;
+        if self.last_hello.as_ref() != Some(&hello) {
+            return Some(self.last_hello.insert(hello).clone());
+        }
+
+        let page = self.next_page(offered);
+        if page.is_none() {
+            self.revision = Some(offered.revision);
+        }
+        page.map(StreamMessage::Offer)
+    }
+
+    fn hello(&self, offered: &Offered) -> Option<StreamMessage> {
+        let hello = offered.hello.clone();
+        let Some(limit) = self.limit else {
+            return Some(StreamMessage::Hello(hello));
+        };
+
+        let spaces = offered.listed_for(&self.peer, self.limit)?;
+        let mut unused = spaces.clone();
+        unused.retain(|_, availability| limit.has_unused && *availability == Availability::Unused);
+        Some(StreamMessage::EarlierHello(EarlierHello {
+            name: hello.name,
+            spaces: spaces.keys().cloned().collect(),
+            all_spaces: hello.all_spaces,
+            peers: hello.peers,
+            unused: unused.into_keys().collect(),
+        }))
+    }
+
+    fn next_page(&mut self, offered: &Offered) -> Option<Offer> {
+        if self.limit.is_some() {
+            return None;
+        }
+        let is_first = self.started_at.is_none();
+        let started_at = *self.started_at.get_or_insert(offered.journal.end());
+
+        let mut page = Offer {
+            changes: Vec::new(),
+            is_complete: true,
+        };
+        for (number, space) in offered.journal.since(self.cursor) {
+            let availability = availability_in(&offered.spaces, space);
+            // The peer must not learn the names of spaces that were withdrawn before it connected.
+            if availability != Availability::Withdrawn || number >= started_at {
+                if page.changes.len() == self.page_size {
+                    page.is_complete = false;
+                    break;
+                }
+                page.changes.push((space.clone(), availability));
+            }
+            self.cursor = number + 1;
+        }
+        (is_first || !page.changes.is_empty()).then_some(page)
+    }
+}
+
+/// An [`Offer`] from a neighbor.
+#[derive(Clone, Debug)]
+pub struct ReceivedOffer {
+    /// Identifies the inbound stream. A later stream has a higher number.
+    pub stream: u64,
+    /// Whether this begins a new list, which replaces the neighbor's old one once it is complete.
+    pub is_first: bool,
+    /// The changes.
+    pub offer: Offer,
+}
+
+/// The spaces that a peer has offered on one stream.
+pub struct OfferReceiver {
+    stream: u64,
+    spaces: SpaceList,
+    is_first: bool,
+}
+
+const TOO_MANY: &str = "it has too many spaces";
+
+impl OfferReceiver {
+    /// Creates the receiver of the stream with this number.
+    pub fn new(stream: u64) -> Self {
+        Self {
+            stream,
+            spaces: SpaceList::new(),
+            is_first: true,
+        }
+    }
+
+    /// Whether the peer offers `space`.
+    pub fn contains(&self, space: &SpaceName) -> bool {
+        self.spaces.contains_key(space)
+    }
+
+    /// Returns the input for the state machine, or why the peer must be rejected.
+    pub fn receive(&mut self, offer: Offer) -> Result<ReceivedOffer, &'static str> {
+        if offer.changes.len() > OFFER_PAGE {
+            return Err("it has sent too many spaces in one message");
+        }
+        self.apply(offer)
+    }
+
+    fn apply(&mut self, offer: Offer) -> Result<ReceivedOffer, &'static str> {
+        for (space, availability) in &offer.changes {
+            set_availability(&mut self.spaces, space, *availability);
+            if self.spaces.len() > OFFERED_MAX {
+                return Err(TOO_MANY);
+            }
+        }
+        Ok(ReceivedOffer {
+            stream: self.stream,
+            is_first: std::mem::take(&mut self.is_first),
+            offer,
+        })
+    }
+
+    /// Like [`Self::receive`], for a hello with the whole list.
+    pub fn receive_earlier(
+        &mut self,
+        hello: EarlierHello,
+    ) -> Result<(Hello, ReceivedOffer), &'static str> {
+        if hello.spaces.len().max(hello.unused.len()) > HELLO_SPACES_MAX {
+            return Err(TOO_MANY);
+        }
+        let withdrawn = |space: &SpaceName| (space.clone(), Availability::Withdrawn);
+        let mut changes: BTreeMap<_, _> = self.spaces.keys().map(withdrawn).collect();
+        for space in hello.spaces {
+            let availability = if hello.unused.contains(&space) {
+                Availability::Unused
+            } else {
+                Availability::Used
+            };
+            changes.insert(space, availability);
+        }
+        changes.retain(|space, new| availability_in(&self.spaces, space) != *new);
+
+        let offer = self.apply(Offer {
+            changes: changes.into_iter().collect(),
+            is_complete: true,
+        })?;
+        let hello = Hello {
+            name: hello.name,
+            all_spaces: hello.all_spaces,
+            peers: hello.peers,
+        };
+        Ok((hello, offer))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter;
+
+    use super::*;
+    use crate::model::codec::encode;
+
+    fn change(offered: &mut Offered, names: &str, availability: Availability) {
+        let change = |name| (SpaceName::new(name).unwrap(), availability);
+        offered.update(OfferUpdate::Spaces(names.split(' ').map(change).collect()));
+    }
+
+    /// The names in each page, with a `+` if more pages follow.
+    fn pages(sender: &mut OfferSender, offered: &Offered) -> Vec<String> {
+        let describe = |message| {
+            let StreamMessage::Offer(offer) = message else {
+                return None;
+            };
+            let names = offer.changes.iter().map(|(space, _)| space.as_str());
+            Some(names.chain((!offer.is_complete).then_some("+")).collect())
+        };
+        let messages = iter::from_fn(|| sender.next(offered));
+        messages.filter_map(describe).collect()
+    }
+
+    #[test]
+    fn a_stream_carries_the_list_once_and_never_a_name_that_was_withdrawn_before() {
+        let mut offered = Offered::default();
+        change(&mut offered, "a b c d", Availability::Used);
+        change(&mut offered, "b", Availability::Withdrawn);
+        let mut sender = OfferSender::new(PeerId::random(), None, 2);
+        assert_eq!(pages(&mut sender, &offered), ["ac+", "d"]);
+        assert!(pages(&mut sender, &offered).is_empty());
+
+        change(&mut offered, "e", Availability::Unused);
+        change(&mut offered, "a e", Availability::Withdrawn);
+        assert_eq!(pages(&mut sender, &offered), ["ae"]);
+    }
+
+    #[test]
+    fn version_5_gets_a_hello_with_its_four_fields() {
+        let mut offered = Offered::default();
+        change(&mut offered, "x", Availability::Unused);
+        let hello = OfferSender::new(PeerId::random(), HelloLimit::of(5), 1).next(&offered);
+        assert_eq!(encode(&hello), b"\x81\xa1h\x94\xa0\x91\xa1x\xc2\x90");
+    }
+
+    #[test]
+    fn a_peer_cannot_offer_more_spaces_than_a_store_has() {
+        let name = |number: usize| SpaceName::new(&number.to_string()).unwrap();
+        let offer = |numbers: std::ops::Range<usize>| Offer {
+            changes: numbers.map(|n| (name(n), Availability::Used)).collect(),
+            is_complete: false,
+        };
+        let mut receiver = OfferReceiver::new(0);
+        receiver.receive(offer(0..OFFER_PAGE + 1)).unwrap_err();
+        for start in (0..OFFERED_MAX).step_by(OFFER_PAGE) {
+            let end = OFFERED_MAX.min(start + OFFER_PAGE);
+            receiver.receive(offer(start..end)).unwrap();
+        }
+        receiver.receive(offer(0..1)).unwrap();
+        let excess = offer(OFFERED_MAX..OFFERED_MAX + 1);
+        receiver.receive(excess).unwrap_err();
+    }
 }

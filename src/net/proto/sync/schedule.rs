@@ -22,7 +22,7 @@ use crate::replica::Outcome;
 
 /// Bounds on the polling interval of an idle node.
 const IDLE_INTERVAL_MIN: Duration = Duration::from_secs(2);
-pub const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(60);
+const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Each pull that a poll calls for delays the next idle poll by this much. Polling a neighbor that
 /// cannot name its changes pulls every space, which happens once a minute for 1,000 spaces.
 const IDLE_PAUSE_PER_PULL: Duration = Duration::from_millis(60);
@@ -60,12 +60,20 @@ impl IdlePoll {
 }
 
 impl Schedule {
-    /// Sets the spaces to pull from `peer`. Newly added ones are due immediately.
-    pub fn set(&mut self, peer: PeerId, spaces: &BTreeSet<SpaceName>, now: Instant) {
-        let session = self.sessions.entry(peer).or_default();
-        session.set_spaces(spaces, now);
-        self.turns.set_spaces(&peer, spaces);
+    /// Starts a session with `peer`, unless there is one.
+    pub fn open(&mut self, peer: PeerId, now: Instant) {
+        self.sessions.entry(peer).or_default();
         self.idle.get_or_insert_with(|| IdlePoll::new(now));
+    }
+
+    /// Sets whether to pull a space from `peer`. A newly added one is due immediately.
+    pub fn set_common(&mut self, peer: PeerId, space: &SpaceName, is_common: bool, now: Instant) {
+        if let Some(session) = self.sessions.get_mut(&peer) {
+            session.set_common(space, is_common, now);
+        }
+        if !is_common {
+            self.turns.forget(&peer, space);
+        }
     }
 
     pub fn remove(&mut self, peer: &PeerId) -> Option<Session> {
@@ -231,9 +239,9 @@ mod tests {
         let start = Instant::now();
         let space = SpaceName::new("space").unwrap();
         let peers: Vec<PeerId> = (0..peers).map(|_| PeerId::random()).collect();
-        let spaces = [space.clone()].into();
         for peer in &peers {
-            schedule.set(*peer, &spaces, start);
+            schedule.open(*peer, start);
+            schedule.set_common(*peer, &space, true, start);
         }
 
         Test {
@@ -317,9 +325,12 @@ mod tests {
         }
 
         fn set_spaces(&mut self, count: usize) {
-            let spaces = (0..count).map(|number| SpaceName::new(&number.to_string()).unwrap());
-            self.schedule
-                .set(self.peers[0], &spaces.collect(), self.start);
+            let (peer, start) = (self.peers[0], self.start);
+            self.schedule.set_common(peer, &self.space, false, start);
+            for number in 0..count {
+                let space = SpaceName::new(&number.to_string()).unwrap();
+                self.schedule.set_common(peer, &space, true, start);
+            }
         }
     }
 

@@ -12,10 +12,11 @@
 //! checked as a whole: the first such pull that is due takes all others along in its batch, so the
 //! number of batches does not depend on how many spaces have changed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::mem;
 use std::time::{Duration, Instant};
 
+use super::pending::{Pending, PendingPulls};
 use super::progress::{Comparison, Progress};
 use crate::model::SpaceName;
 use crate::net::proto::backoff::{back_off, jitter};
@@ -49,7 +50,7 @@ pub enum Urgency {
 pub struct Session {
     /// The start of the pull that has settled each space.
     settled: BTreeMap<SpaceName, Instant>,
-    pending: BTreeMap<SpaceName, Pending>,
+    pending: PendingPulls,
     /// The unfinished pulls of the current batch, and when each was due.
     running: BTreeMap<SpaceName, Instant>,
     batch_started: Option<Instant>,
@@ -61,74 +62,40 @@ pub struct Session {
     is_polling: bool,
 }
 
-#[derive(Default)]
-struct Pending {
-    progress: Progress,
-    /// `None` while a pull is running, unless another one must follow.
-    due: Option<Instant>,
-    /// The latest time for the next check of the link. The neighbor's own check postpones it.
-    check_due: Option<Instant>,
-    /// Consecutive failed pulls.
-    failures: u32,
-    /// The end of the backoff after a failure.
-    blocked_until: Option<Instant>,
-    /// Whether the neighbor has seen that this node is behind. It may be waiting at a barrier, so a
-    /// second pull shows it at once that the first has caught up.
-    must_confirm: bool,
-}
-
-impl Pending {
-    fn next_pull(&self) -> Option<Instant> {
-        self.due.into_iter().chain(self.check_due).min()
-    }
-
-    fn is_due(&self, now: Instant) -> bool {
-        self.next_pull().is_some() && self.next_pull().max(self.blocked_until) <= Some(now)
-    }
-
-    fn pull_by(&mut self, latest: Instant) {
-        self.due = Some(self.due.map_or(latest, |due| due.min(latest)));
-    }
-}
-
 impl Session {
-    /// Sets the common spaces. Pulls of new ones are due immediately.
-    pub fn set_spaces(&mut self, spaces: &BTreeSet<SpaceName>, now: Instant) {
-        self.settled.retain(|space, _| spaces.contains(space));
-        self.pending.retain(|space, _| spaces.contains(space));
-        if self.settled.len() + self.pending.len() == spaces.len() {
-            return;
-        }
-
-        for space in spaces {
-            if !self.contains(space) {
-                self.pending.entry(space.clone()).or_default().pull_by(now);
-            }
+    /// Adds or removes a common space. The pull of a new one is due immediately.
+    pub fn set_common(&mut self, space: &SpaceName, is_common: bool, now: Instant) {
+        if !is_common {
+            self.settled.remove(space);
+            self.pending.remove(space);
+        } else if !self.contains(space) {
+            self.pending.insert(space);
+            self.request_pull(space, now);
         }
     }
 
     pub fn contains(&self, space: &SpaceName) -> bool {
-        self.settled.contains_key(space) || self.pending.contains_key(space)
+        self.settled.contains_key(space) || self.pending.all().contains_key(space)
     }
 
     /// Whether a pull by either node has found both replicas equal since the last local commit.
     pub fn is_equal(&self, space: &SpaceName) -> bool {
-        match self.pending.get(space) {
+        match self.pending.all().get(space) {
             Some(pending) => pending.progress.is_equal(),
             None => self.settled.contains_key(space),
         }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.settled.is_empty() && self.pending.is_empty()
+        self.settled.is_empty() && self.pending.all().is_empty()
     }
 
     pub fn spaces(&self) -> impl Iterator<Item = &SpaceName> {
-        self.settled.keys().chain(self.pending.keys())
+        self.settled.keys().chain(self.pending.all().keys())
     }
 
     pub fn pending(&self) -> impl Iterator<Item = (&SpaceName, &Progress)> {
-        let pending = self.pending.iter();
+        let pending = self.pending.all().iter();
         pending.map(|(space, pending)| (space, &pending.progress))
     }
 
@@ -161,9 +128,7 @@ impl Session {
 
     /// Makes a pull due at `latest` or earlier. It still waits for any backoff.
     pub fn request_pull(&mut self, space: &SpaceName, latest: Instant) {
-        if let Some(pending) = self.unsettle(space) {
-            pending.pull_by(latest);
-        }
+        self.unsettle(space, |pending| pending.pull_by(latest));
     }
 
     pub fn request_poll(&mut self) {
@@ -182,21 +147,20 @@ impl Session {
     /// Records a commit with `events` local writes, and schedules a pull.
     pub fn on_committed(&mut self, space: &SpaceName, events: u64, urgency: Urgency, now: Instant) {
         let has_paused = self.compared_at.is_none_or(|at| at + CHECK_INTERVAL < now);
-        let Some(pending) = self.unsettle(space) else {
-            return;
-        };
-        pending.progress.changed(events, now);
+        self.unsettle(space, |pending| {
+            pending.progress.changed(events, now);
 
-        let interval = match urgency {
-            Urgency::Within(delay) => return pending.pull_by(now + delay),
-            Urgency::Check(interval) => interval,
-        };
-        let mut due = *pending.check_due.get_or_insert(now + interval);
-        // After a pause, the author checks early, because nothing shows that gossip still arrives.
-        if events > 0 && has_paused {
-            due = due.min(now + CHANGE_DELAY);
-        }
-        pending.check_due = Some(due);
+            let interval = match urgency {
+                Urgency::Within(delay) => return pending.pull_by(now + delay),
+                Urgency::Check(interval) => interval,
+            };
+            let mut due = *pending.check_due.get_or_insert(now + interval);
+            // After a pause, the author checks early: nothing shows that gossip still arrives.
+            if events > 0 && has_paused {
+                due = due.min(now + CHANGE_DELAY);
+            }
+            pending.check_due = Some(due);
+        });
     }
 
     /// Records the version vector of a pull by the neighbor, which was compared just after `at`.
@@ -212,23 +176,21 @@ impl Session {
         if self.settled.contains_key(space) && comparison != Comparison::default() {
             self.request_pull(space, now + CHANGE_DELAY);
         }
-        let Some(pending) = self.pending.get_mut(space) else {
-            return;
-        };
-
-        let has_gossip = pending.check_due.is_some();
-        if comparison.missing_here > 0 {
-            // A neighbor that waits at a barrier reports its lead again within a tick.
-            if has_gossip && !pending.progress.is_missing_events() {
-                pending.pull_by(now + IN_FLIGHT_DELAY);
-            } else {
-                pending.pull_by(now);
-                pending.must_confirm = true;
+        self.pending.update(space, |pending| {
+            let has_gossip = pending.check_due.is_some();
+            if comparison.missing_here > 0 {
+                // A neighbor that waits at a barrier reports its lead again within a tick.
+                if has_gossip && !pending.progress.is_missing_events() {
+                    pending.pull_by(now + IN_FLIGHT_DELAY);
+                } else {
+                    pending.pull_by(now);
+                    pending.must_confirm = true;
+                }
+            } else if has_gossip && comparison == Comparison::default() {
+                pending.check_due = Some(at + jitter(CHECK_INTERVAL, random));
             }
-        } else if has_gossip && comparison == Comparison::default() {
-            pending.check_due = Some(at + jitter(CHECK_INTERVAL, random));
-        }
-        pending.progress.reported(comparison, at);
+            pending.progress.reported(comparison, at);
+        });
     }
 
     /// Since when a pull or a poll has been waiting to start, if any has.
@@ -237,8 +199,8 @@ impl Session {
         if !self.running.is_empty() {
             return poll;
         }
-        let pulls = self.pending.values().filter(|pending| pending.is_due(now));
-        pulls.filter_map(Pending::next_pull).min().or(poll)
+        let first = self.pending.due(now).next();
+        first.and_then(|(_, pending)| pending.next_pull()).or(poll)
     }
 
     /// Returns whether a poll is due. If so, the caller must start it.
@@ -259,10 +221,10 @@ impl Session {
     ) -> usize {
         self.is_polling = false;
         // A barrier may have counted on this poll for a space that has become pending since.
-        for (space, pending) in &mut self.pending {
-            if !self.running.contains_key(space) {
-                pending.pull_by(now);
-            }
+        let mut waiting: Vec<_> = self.pending.all().keys().cloned().collect();
+        waiting.retain(|space| !self.running.contains_key(space));
+        for space in &waiting {
+            self.request_pull(space, now);
         }
 
         let Some(mut changed) = changed else {
@@ -287,50 +249,37 @@ impl Session {
         if !self.running.is_empty() {
             return Vec::new();
         }
-        self.gather_checks(now);
+        self.pending.gather_checks(now);
 
-        let mut batch: Vec<_> = self
-            .pending
-            .iter_mut()
-            .filter(|(space, pending)| pending.is_due(now) && may_start(space))
-            .collect();
-        batch.sort_by_key(|(_, pending)| pending.next_pull());
-
-        let runs_alone = |(_, pending): &(_, &mut Pending)| pending.failures >= BATCH_FAILURES_MAX;
-        if batch.first().is_some_and(runs_alone) {
-            batch.truncate(1);
-        } else {
-            batch.retain(|pull| !runs_alone(pull));
-            batch.truncate(BATCH_SPACES_MAX);
-        }
-
-        self.batch_started = Some(now);
+        let runs_alone = |pending: &Pending| pending.failures >= BATCH_FAILURES_MAX;
+        let mut due = self.pending.due(now).filter(|(space, _)| may_start(space));
         let mut spaces = Vec::new();
-        for (space, pending) in batch {
-            let due = pending.next_pull().unwrap_or(now);
-            pending.due = None;
-            pending.check_due = None;
-            self.running.insert(space.clone(), due);
-            self.compared_at = Some(now);
-            spaces.push(space.clone());
-        }
-        spaces
-    }
-
-    /// If any check is due, makes all of them due.
-    fn gather_checks(&mut self, now: Instant) {
-        let checks = self
-            .pending
-            .values()
-            .filter_map(|pending| pending.check_due);
-        let Some(first) = checks.min().filter(|first| *first <= now) else {
-            return;
-        };
-        for pending in self.pending.values_mut() {
-            if pending.check_due.take().is_some() {
-                pending.pull_by(first);
+        if let Some((first, pending)) = due.next() {
+            spaces.push(first.clone());
+            if !runs_alone(pending) {
+                let others = due.by_ref().filter(|(_, pending)| !runs_alone(pending));
+                spaces.extend(
+                    others
+                        .take(BATCH_SPACES_MAX - 1)
+                        .map(|(space, _)| space.clone()),
+                );
             }
         }
+        drop(due);
+
+        self.batch_started = Some(now);
+        for space in &spaces {
+            let due = self.pending.update(space, |pending| {
+                let due = pending.next_pull();
+                pending.due = None;
+                pending.check_due = None;
+                due
+            });
+            self.running
+                .insert(space.clone(), due.flatten().unwrap_or(now));
+            self.compared_at = Some(now);
+        }
+        spaces
     }
 
     /// Records the result of a pull, and either settles the space or schedules another pull.
@@ -344,56 +293,66 @@ impl Session {
         random: u32,
     ) {
         let was_due = self.running.remove(space).unwrap_or(now);
-        let Some(pending) = self.unsettle(space) else {
-            return;
-        };
-
-        let outcome = match result {
-            PullResult::Ended(outcome) => outcome,
-            PullResult::Deferred => return pending.pull_by(was_due),
-            PullResult::Failed => {
-                pending.failures += 1;
-                pending.blocked_until = Some(now + back_off(pending.failures, random));
-                return pending.pull_by(now);
-            }
-        };
-
-        pending.failures = 0;
-        if let Outcome::UpToDate { has_all } = outcome {
-            pending.progress.pulled(started, has_all);
-            if mem::take(&mut pending.must_confirm) {
-                pending.pull_by(now);
-            }
-            if has_all {
-                if pending.next_pull().is_none() {
-                    self.pending.remove(space);
-                    self.settled.insert(space.clone(), started);
+        let is_settled = self.unsettle(space, |pending| {
+            let outcome = match result {
+                PullResult::Ended(outcome) => outcome,
+                PullResult::Deferred => {
+                    pending.pull_by(was_due);
+                    return false;
                 }
-                return;
+                PullResult::Failed => {
+                    pending.failures += 1;
+                    pending.blocked_until = Some(now + back_off(pending.failures, random));
+                    pending.pull_by(now);
+                    return false;
+                }
+            };
+
+            pending.failures = 0;
+            if let Outcome::UpToDate { has_all } = outcome {
+                pending.progress.pulled(started, has_all);
+                if mem::take(&mut pending.must_confirm) {
+                    pending.pull_by(now);
+                }
+                if has_all {
+                    return pending.next_pull().is_none();
+                }
             }
+            pending
+                .due
+                .get_or_insert(now + jitter(CHANGE_DELAY, random));
+            false
+        });
+
+        if is_settled == Some(true) {
+            self.pending.remove(space);
+            self.settled.insert(space.clone(), started);
         }
-        pending
-            .due
-            .get_or_insert(now + jitter(CHANGE_DELAY, random));
     }
 
     /// Puts a preempted pull behind those of the other neighbors.
     pub fn on_preempted(&mut self, space: &SpaceName, now: Instant) {
         self.running.remove(space);
-        if let Some(pending) = self.unsettle(space) {
+        self.unsettle(space, |pending| {
             pending.due = Some(now);
             pending.check_due = None;
             pending.blocked_until = Some(now + PREEMPTED_DELAY);
-        }
+        });
     }
 
-    /// Makes a common space pending. The caller must schedule its pull.
-    fn unsettle(&mut self, space: &SpaceName) -> Option<&mut Pending> {
+    /// Makes a common space pending, and calls `schedule` to schedule its pull. Returns `None` for
+    /// any other space.
+    fn unsettle<T>(
+        &mut self,
+        space: &SpaceName,
+        schedule: impl FnOnce(&mut Pending) -> T,
+    ) -> Option<T> {
         if let Some(pulled_at) = self.settled.remove(space) {
             let equal_at = pulled_at.max(self.polled_at.unwrap_or(pulled_at));
-            let pending = self.pending.entry(space.clone()).or_default();
-            pending.progress.pulled(equal_at, true);
+            self.pending.insert(space);
+            self.pending
+                .update(space, |pending| pending.progress.pulled(equal_at, true));
         }
-        self.pending.get_mut(space)
+        self.pending.update(space, schedule)
     }
 }

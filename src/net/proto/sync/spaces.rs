@@ -1,10 +1,14 @@
 //! Which spaces this node replicates, and the pulls that keep them in sync with its neighbors.
 //!
-//! Neighbors list their spaces in a [`Hello`]. This node creates those that it is missing, unless
-//! its [`Selection`] excludes them or they have no events yet. It pulls every space that both have
-//! according to the [`Schedule`]. `spaces/matching.rs` handles the spaces that only one of them
-//! offers.
+//! A node offers every space that it stores and selects. It creates those that a neighbor offers,
+//! unless its [`Selection`] excludes them or they have no events yet. It pulls every space that
+//! both offer according to the [`Schedule`].
+//!
+//! A change to one space visits only that space: see `spaces/matching.rs`. All are visited at the
+//! start, for a new neighbor, and when the selection or the cluster key changes, as after a drop.
 
+#[cfg(feature = "internals")]
+mod checks;
 mod matching;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,122 +17,106 @@ use std::time::{Duration, Instant};
 
 use libp2p::PeerId;
 
-use super::offer::{Allocation, withhold_from_earlier};
+use super::neighbor::Neighbor;
+use super::offer::{OfferUpdate, SpaceList};
 use super::progress::Comparison;
-use super::rotation::Rotation;
-use super::schedule::{IDLE_INTERVAL_MAX, Schedule};
+use super::schedule::Schedule;
 use super::session::{CHANGE_DELAY, CHECK_INTERVAL, Session, Urgency};
-use super::topics::Subscription;
+use super::stored::Stored;
+use super::topics::{SUBSCRIBED_MAX, Subscription};
 use crate::model::{SavedSpaces, SpaceName};
 use crate::net::proto::backoff::jitter;
 use crate::net::proto::cluster::Cluster;
 use crate::net::proto::context::{Context, Safeguard};
-use crate::net::proto::input::{Polled, PullResult, Pulled, StoredSpaces, Transfer};
+use crate::net::proto::input::{Polled, PullResult, Pulled, SpaceState, StoredSpaces, Transfer};
 use crate::net::proto::links::peer::GossipUse;
 use crate::net::proto::output::Action;
 use crate::net::proto::placement::selection::Selection;
 use crate::net::proto::wire::{
-    CONTACTS_MAX, Contact, Hello, OFFERED_MAX, SPACES_MAX, SpaceKey, SpaceSet, space_key,
+    Availability, CONTACTS_MAX, Contact, Hello, SpaceKey, SpaceSet, space_key,
 };
 use crate::replica::Outcome;
-use crate::replica::erasure::ErasedSpaces;
 use crate::tombstone;
+use crate::writer::Journal;
 
 /// A neighbor announces its gossip topics within this time.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The delay between a change and a pull for a space without gossip, which is one or two ticks.
 const UNSUBSCRIBED_DELAY: Duration = Duration::from_millis(50);
-/// This space spreads even without events, because programs choose their space by whether it
-/// exists.
-const DEFAULT_SPACE: &str = "default";
+
+/// The kinds of spaces to create, most urgent first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Missing {
+    /// The settings, or the tombstones of a stored space. No limit applies, because this node would
+    /// otherwise show what others have removed.
+    Needed,
+    Application,
+    /// Tombstones without their application space.
+    Orphan,
+}
 
 pub struct Spaces {
     /// The spaces that the application wants to replicate.
     selection: Selection,
-    announced: SpaceSet,
-    /// All spaces in the store.
-    stored: Vec<SpaceName>,
-    /// The application spaces without events, and their tombstone spaces. A mistyped name must not
-    /// spread through the cluster.
-    unused: BTreeSet<SpaceName>,
-    /// The stored spaces without patterns.
-    empty: BTreeSet<SpaceName>,
-    erased: ErasedSpaces,
-    allocation: Allocation,
-    /// The stored and selected spaces that are not over the limit, including the member list.
-    replicated: BTreeSet<SpaceName>,
-    /// Those of them that the hello lists.
-    offered: BTreeSet<SpaceName>,
-    /// `None` while the hello can list all of them.
-    rotation: Option<Rotation>,
-    /// Whether the rotation may have anything to do.
-    is_rotation_due: bool,
-    /// The offered spaces that peers with the earlier limit are not told about.
-    withheld: BTreeSet<SpaceName>,
-    /// The keys of the stored and selected spaces.
+    selected: SpaceSet,
+    member_list: SpaceName,
+    stored: Stored,
+    /// The stored and selected spaces, and the member list.
+    offered: SpaceList,
+    /// The keys of those, apart from the member list.
     keys: BTreeMap<SpaceName, SpaceKey>,
+    /// The changes to `offered` that the transport has yet to get.
+    unpublished: Vec<(SpaceName, Availability)>,
     /// The spaces that are being dropped, and their tombstone spaces. Peers can pull them, but this
     /// node receives none of their events.
     draining: BTreeSet<SpaceName>,
+    /// The spaces to create, because a neighbor offers them.
+    missing: BTreeSet<(Missing, SpaceName)>,
     is_creating: bool,
-    /// The application spaces that were created for a neighbor, and have yet to be pulled.
-    provisional: BTreeSet<SpaceName>,
     /// The description that neighbors last received.
     hello: Hello,
     schedule: Schedule,
     subscription: Subscription,
-    /// Has an entry for each neighbor with a session.
-    unmatched: BTreeMap<PeerId, Unmatched>,
-}
-
-/// The selected spaces with events that this node and a neighbor do not both offer.
-#[derive(Default)]
-struct Unmatched {
-    /// Those that this node stores, whether or not the neighbor wants them.
-    here: Vec<(SpaceName, SpaceKey)>,
-    /// Those that the neighbor offers, and this node does not replicate.
-    there: Vec<SpaceName>,
-    /// The spaces that are dormant here, and that the neighbor offers on its own account.
-    proposed: BTreeSet<SpaceName>,
-    /// The dormant spaces that a pull has found equal, since the last commit here.
-    delivered: BTreeSet<SpaceName>,
-    /// Whether the neighbor offers as many application spaces as it has slots.
-    is_full: bool,
-    /// Whether its hello suggests that further spaces are waiting for their turn.
-    may_rotate: bool,
-    /// The gossip that it receives.
-    subscription: Subscription,
+    neighbors: BTreeMap<PeerId, Neighbor>,
+    /// The application spaces whose placement may have changed.
+    placement_changes: Journal,
+    /// Changes whenever the placement of any space may have.
+    placement_epoch: u64,
+    /// How often a space has been reconciled.
+    pub visits: u64,
 }
 
 impl Spaces {
     /// Nothing is offered until [`Self::refresh`] is called.
-    pub fn new(selection: Selection, stored: StoredSpaces, slots: BTreeSet<SpaceKey>) -> Self {
+    pub fn new(
+        selection: Selection,
+        stored: StoredSpaces,
+        member_list: SpaceName,
+        epoch: u64,
+    ) -> Self {
         let mut spaces = Self {
-            announced: selection.to_set(),
+            selected: selection.to_set(),
             selection,
-            stored: Vec::new(),
-            unused: BTreeSet::new(),
-            offered: BTreeSet::new(),
-            empty: BTreeSet::new(),
-            erased: ErasedSpaces::default(),
-            allocation: Allocation {
-                slots,
-                ..Allocation::default()
-            },
-            replicated: BTreeSet::new(),
-            rotation: None,
-            is_rotation_due: false,
-            provisional: BTreeSet::new(),
-            withheld: BTreeSet::new(),
+            member_list,
+            stored: Stored::default(),
+            offered: SpaceList::new(),
             keys: BTreeMap::new(),
+            unpublished: Vec::new(),
             draining: BTreeSet::new(),
+            missing: BTreeSet::new(),
             is_creating: false,
             hello: Hello::default(),
             schedule: Schedule::default(),
             subscription: Subscription::default(),
-            unmatched: BTreeMap::new(),
+            neighbors: BTreeMap::new(),
+            placement_changes: Journal::default(),
+            placement_epoch: epoch,
+            visits: 0,
         };
-        spaces.set_stored(stored);
+        spaces.set_dropped(spaces.dropped_after(&stored));
+        for (space, state) in stored {
+            spaces.stored.set(space, state);
+        }
         spaces
     }
 
@@ -141,27 +129,19 @@ impl Spaces {
         self.selection.set_overrides(overrides);
     }
 
-    /// The selected spaces, in the form that is announced to other nodes.
-    pub fn announced(&self) -> &SpaceSet {
-        &self.announced
+    /// The keys of the selected spaces.
+    pub fn selected(&self) -> &SpaceSet {
+        &self.selected
     }
 
-    /// The spaces that are offered to peers, always or in turns.
-    pub fn replicated(&self) -> &BTreeSet<SpaceName> {
-        &self.replicated
+    /// Whether `space` is stored, and peers may pull it.
+    pub fn is_offered(&self, space: &SpaceName) -> bool {
+        self.offered.contains_key(space)
     }
 
-    /// The keys of the replicated spaces, apart from the member list.
-    pub fn replicated_keys(&self) -> impl Iterator<Item = SpaceKey> {
-        self.replicated
-            .iter()
-            .filter_map(|space| self.keys.get(space))
-            .copied()
-    }
-
-    /// The keys of the spaces that count toward the limit.
-    pub fn slots(&self) -> &BTreeSet<SpaceKey> {
-        &self.allocation.slots
+    /// The keys of the offered spaces, apart from the member list.
+    pub fn offered_keys(&self) -> impl Iterator<Item = SpaceKey> {
+        self.keys.values().copied()
     }
 
     pub fn key(&self, space: &SpaceName) -> SpaceKey {
@@ -169,7 +149,7 @@ impl Spaces {
         cached.unwrap_or_else(|| space_key(space))
     }
 
-    pub fn stored(&self) -> &[SpaceName] {
+    pub fn stored(&self) -> &Stored {
         &self.stored
     }
 
@@ -177,31 +157,63 @@ impl Spaces {
         self.stored.contains(space)
     }
 
-    /// Call [`Self::refresh`] afterwards.
-    pub fn set_stored(&mut self, stored: StoredSpaces) {
-        self.stored = stored.existing;
-        self.empty = stored.empty;
-        let unused = stored
-            .unused
-            .into_iter()
-            .filter(|space| !space.is_local() && *space != DEFAULT_SPACE);
-        self.unused = unused
-            .flat_map(|space| [tombstone::space_of(&space), space])
-            .collect();
-        self.selection.set_dropped(stored.dropped);
+    /// The application spaces whose placement may have changed, and a number that changes if that
+    /// of any space may have.
+    pub fn placement_changes(&self) -> (&Journal, u64) {
+        (&self.placement_changes, self.placement_epoch)
     }
 
-    /// Returns whether the spaces have changed, in which case [`Self::refresh`] must be called.
-    pub fn set_erased(&mut self, erased: ErasedSpaces) -> bool {
-        mem::replace(&mut self.erased, erased) != self.erased
+    /// Returns the dropped spaces after `changes`, or `None` if they stay the same.
+    pub fn dropped_after(&self, changes: &StoredSpaces) -> Option<BTreeSet<SpaceName>> {
+        let old = self.selection.dropped();
+        let mut new = None;
+        for (space, state) in changes {
+            let is_dropped = *state == SpaceState::Dropped;
+            if is_dropped != old.contains(space) {
+                let new = new.get_or_insert_with(|| old.clone());
+                if is_dropped {
+                    new.insert(space.clone());
+                } else {
+                    new.remove(space);
+                }
+            }
+        }
+        new
+    }
+
+    /// Call [`Self::refresh`] afterwards.
+    pub fn set_dropped(&mut self, dropped: Option<BTreeSet<SpaceName>>) {
+        if let Some(dropped) = dropped {
+            self.selection.set_dropped(dropped);
+        }
+    }
+
+    /// Returns whether any space has changed, in which case [`Self::publish`] must be called.
+    pub fn set_stored(&mut self, changes: StoredSpaces, now: Instant) -> bool {
+        let mut affected = Vec::new();
+        for (space, state) in changes {
+            affected.extend(self.stored.set(space, state));
+        }
+        for space in &affected {
+            self.reconcile(space, now);
+        }
+        !affected.is_empty()
     }
 
     /// Sets the application spaces that are being dropped. Returns whether that has changed, in
-    /// which case [`Self::refresh`] must be called.
-    pub fn set_draining<'a>(&mut self, spaces: impl Iterator<Item = &'a SpaceName>) -> bool {
+    /// which case [`Self::publish`] must be called.
+    pub fn set_draining<'a>(
+        &mut self,
+        spaces: impl Iterator<Item = &'a SpaceName>,
+        now: Instant,
+    ) -> bool {
         let draining = spaces.flat_map(|space| [space.clone(), tombstone::space_of(space)]);
         let previous = mem::replace(&mut self.draining, draining.collect());
-        previous != self.draining
+        let changed = &previous ^ &self.draining;
+        for space in &changed {
+            self.reconcile(space, now);
+        }
+        !changed.is_empty()
     }
 
     /// Whether `space` is a selected application space, or holds the tombstones of one.
@@ -209,130 +221,100 @@ impl Spaces {
         self.selection.contains(space)
     }
 
-    /// Whether a space stays on this node only because there are too many.
-    pub fn is_over_limit(&self, space: &SpaceName) -> bool {
-        self.allocation.over_limit.contains(space)
-    }
-
     /// The neighbors that offer a space which this node offers too.
     pub fn neighbors_with(&self, space: &SpaceName) -> Vec<PeerId> {
         self.schedule.select(|session| session.contains(space))
     }
 
-    /// The state of the spaces that both nodes offer. `None` until the peer's [`Hello`] arrives.
+    /// The state of the spaces that both nodes offer. `None` while the peer's list is incomplete.
     pub fn session(&self, peer: &PeerId) -> Option<&Session> {
+        self.neighbors.get(peer).filter(|each| each.is_complete)?;
         self.schedule.session(peer)
     }
 
-    /// Recomputes the offered spaces, after the store, the selection or the key has changed.
-    pub fn refresh(&mut self, member_list: &SpaceName, cluster: &Cluster, cx: &mut Context) {
-        let selected = self.stored.iter().filter(|space| self.replicates(space));
-        self.keys = selected
-            .map(|space| (space.clone(), self.key(space)))
-            .collect();
-        self.announced = self.selection.to_set();
+    /// Visits all spaces, after the selection or the key has changed. Call [`Self::publish`]
+    /// afterwards.
+    pub fn refresh(&mut self, member_list: &SpaceName, now: Instant) {
+        self.member_list = member_list.clone();
+        self.selected = self.selection.to_set();
+        self.placement_epoch = self.placement_epoch.wrapping_add(1);
 
-        let mut allocation = Allocation::new(
-            &self.keys,
-            self.slots(),
-            &self.empty,
-            &self.provisional,
-            &self.erased,
+        let theirs = self.neighbors.values().flat_map(|each| each.offered.keys());
+        let names: BTreeSet<_> = self.stored.names().chain(theirs).collect();
+        // A neighbor should learn of tombstones together with their application space.
+        let mut names: Vec<_> = names.into_iter().cloned().collect();
+        names.sort_by_cached_key(|space| self.stored.owner_of(space).unwrap_or(space).clone());
+        for space in &names {
+            self.reconcile(space, now);
+        }
+        // A new key also changes the topics.
+        self.subscription = Subscription::default();
+    }
+
+    /// Gives the next spaces their turn with earlier versions. Call this on every tick.
+    pub fn rotate_due(&mut self, cluster: &Cluster, cx: &mut Context) {
+        let (offered, now) = (self.offered.len(), cx.now.instant);
+        self.rotate_where(|earlier| earlier.is_due(offered, now), cluster, cx);
+    }
+
+    /// Tells the neighbors about the changes to the offered spaces, and starts to sync those.
+    /// Returns the changes.
+    pub fn publish(
+        &mut self,
+        cluster: &Cluster,
+        cx: &mut Context,
+    ) -> Vec<(SpaceName, Availability)> {
+        let offered = self.offered.len();
+        let accepts_shared = self.selection.is_nearly_everything(offered);
+        let subscription = Subscription::new(&self.offered, accepts_shared).without(&self.draining);
+        if subscription != self.subscription || self.offered.is_empty() {
+            self.subscription = subscription.clone();
+            cx.network(Action::Subscribe(subscription));
+        }
+
+        self.update_hello(cluster, cx);
+        let changes = mem::take(&mut self.unpublished);
+        if !changes.is_empty() {
+            cx.network(Action::Offer(OfferUpdate::Spaces(changes.clone())));
+        }
+        // An earlier version must not be told of a space that is no longer offered.
+        let has_withdrawn = changes
+            .iter()
+            .any(|(_, new)| *new == Availability::Withdrawn);
+        self.rotate_where(
+            |earlier| has_withdrawn || earlier.is_outgrown(offered),
+            cluster,
+            cx,
         );
-        if self.is_stored(member_list) {
-            allocation.permanent.insert(member_list.clone());
-        }
-        let count = allocation.over_limit.len();
-        if count > self.allocation.over_limit.len() {
-            tracing::warn!(
-                "{count} spaces stay on this node, which replicates at most {SPACES_MAX}"
-            );
-        }
-        if allocation.slots != self.allocation.slots {
-            cx.save_soon();
-        }
-        if allocation.dormant != self.allocation.dormant {
-            // A pull can cross the hello that ends the turn of its space.
-            cx.network(Action::AllowPulls(allocation.dormant.clone()));
-        }
 
-        self.replicated = &allocation.permanent | &allocation.dormant;
-        self.allocation = allocation;
-        if self.replicated.len() > OFFERED_MAX {
-            self.rotation.get_or_insert_default();
-        } else {
-            self.rotation = None;
-        }
-        self.advance_rotation(cluster, cx.now.instant);
-        self.update_offer(cluster, cx);
-    }
-
-    /// Gives the next dormant spaces their turn. Call this on every tick.
-    pub fn rotate(&mut self, cluster: &Cluster, cx: &mut Context) {
-        if self.is_rotation_due && self.advance_rotation(cluster, cx.now.instant) {
-            self.update_offer(cluster, cx);
-        }
-    }
-
-    /// Tells the neighbors which spaces are offered now, and starts to sync those.
-    fn update_offer(&mut self, cluster: &Cluster, cx: &mut Context) {
-        self.offered = match &self.rotation {
-            None => self.replicated.clone(),
-            Some(Rotation { proposed, accepted }) => {
-                let in_turn = proposed.chosen().chain(accepted.chosen());
-                in_turn.chain(&self.allocation.permanent).cloned().collect()
-            }
-        };
-        debug_assert!(self.offered.len() <= OFFERED_MAX);
-        let mut spaces = self.offered.iter().cloned().collect();
-        self.withheld = withhold_from_earlier(&mut spaces).into_iter().collect();
-
-        let accepts_shared = self.selection.is_nearly_everything(self.offered.len());
-        self.subscription =
-            Subscription::new(&self.offered, accepts_shared).without(&self.draining);
-        cx.network(Action::Subscribe(self.subscription.clone()));
-        self.set_hello(cluster, cx);
-        for (peer, _) in cluster.peers.iter() {
-            self.reschedule(*peer, cluster, cx);
-        }
         self.create_missing(cx);
         self.start_pulls(cluster, cx);
+        changes
     }
 
-    /// Sends this node's description to all neighbors, if the list of neighbors has changed.
+    /// Sends this node's description to all neighbors, if it has changed.
     pub fn update_hello(&mut self, cluster: &Cluster, cx: &mut Context) {
-        if contacts(cluster) != self.hello.peers {
-            self.set_hello(cluster, cx);
-        }
-    }
-
-    fn set_hello(&mut self, cluster: &Cluster, cx: &mut Context) {
-        let mut unused = &self.unused & &self.offered;
-        if let Some(Rotation { proposed, accepted }) = &self.rotation {
-            unused.extend(
-                accepted
-                    .chosen()
-                    .filter(|space| !proposed.is_chosen(space))
-                    .cloned(),
-            );
-        }
         let hello = Hello {
             name: cluster.own.name.clone(),
-            spaces: self.offered.iter().cloned().collect(),
             all_spaces: self.selection.is_everything(),
             peers: contacts(cluster),
-            unused,
         };
-
         if hello != self.hello {
             self.hello = hello.clone();
-            cx.network(Action::SetHello(hello));
+            cx.network(Action::Offer(OfferUpdate::Hello(hello)));
         }
     }
 
     /// Stops syncing with a peer. Returns how many events were missing on either side.
-    pub fn on_disconnected(&mut self, peer: &PeerId) -> u64 {
-        self.unmatched.remove(peer);
+    pub fn on_disconnected(&mut self, peer: &PeerId, cx: &mut Context) -> u64 {
+        if self.is_rotating(peer) {
+            cx.network(Action::Offer(OfferUpdate::Turn(*peer, None)));
+        }
+        let neighbor = self.neighbors.remove(peer).unwrap_or_default();
+        for space in neighbor.only_there() {
+            self.note_change(space);
+        }
+
         let session = self.schedule.remove(peer).unwrap_or_default();
         let missing = session.pending().map(|(_, progress)| progress.behind());
         missing.fold(0, u64::saturating_add)
@@ -357,12 +339,13 @@ impl Spaces {
         let now = cx.now.instant;
         let own_topic = self.subscription.topic(space);
         let urgency = |id: &PeerId| {
-            let (Some(peer), Some(neighbor)) = (cluster.peers.get(id), self.unmatched.get(id))
+            let (Some(peer), Some(neighbor)) = (cluster.peers.get(id), self.neighbors.get(id))
             else {
                 return Urgency::Within(CHANGE_DELAY);
             };
             let their_topic = neighbor.subscription.topic(space);
-            let their_topic = their_topic.filter(|_| peer.has_known_topics());
+            let is_known = peer.has_known_topics() || neighbor.offered.len() <= SUBSCRIBED_MAX;
+            let their_topic = their_topic.filter(|_| is_known);
 
             if own_topic.is_none() || their_topic.is_none() && local_events > 0 {
                 Urgency::Within(UNSUBSCRIBED_DELAY)
@@ -376,7 +359,7 @@ impl Spaces {
         };
         self.schedule
             .on_committed(space, local_events, urgency, now);
-        self.mark_undelivered(space);
+        self.on_changed(space, now);
     }
 
     /// Makes a pull due at `latest` or earlier.
@@ -415,22 +398,7 @@ impl Spaces {
 
     pub fn on_pulled(&mut self, pulled: &Pulled, cluster: &mut Cluster, cx: &mut Context) {
         let peer = pulled.peer;
-        if let Some(state) = cluster.peers.connected_mut(&peer)
-            && state.has_earlier_limit()
-        {
-            // The peer cannot catch up on a withheld space, so checking again soon is useless.
-            let is_behind = |result| {
-                matches!(
-                    result,
-                    PullResult::Ended(Outcome::UpToDate { has_all: false })
-                )
-            };
-            for (space, result) in &pulled.results {
-                if is_behind(*result) && self.withheld.contains(space) {
-                    self.request_pull(peer, space, cx.now.instant + IDLE_INTERVAL_MAX);
-                }
-            }
-        }
+        self.reconsider_turns(cx.now.instant);
         let preempted = self.schedule.on_pulled(pulled, cx.now.instant, cx.jitter());
         abort_pulls(preempted, cx);
 

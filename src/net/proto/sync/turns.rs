@@ -172,29 +172,28 @@ impl Turns {
         } else if !matches!(
             result,
             PullResult::Deferred | PullResult::Ended(Outcome::Busy)
-        ) && let Some(peers) = self.preempted.get_mut(space)
-        {
-            peers.remove(&peer);
-            if peers.is_empty() {
-                self.preempted.remove(space);
-            }
+        ) {
+            self.forget(&peer, space);
         }
         is_preempted
     }
 
     pub fn on_disconnected(&mut self, peer: &PeerId) {
         self.batches.remove(peer);
-        self.set_spaces(peer, &BTreeSet::new());
-    }
-
-    /// Forgets the earlier turns of a neighbor in all other spaces.
-    pub fn set_spaces(&mut self, peer: &PeerId, spaces: &BTreeSet<SpaceName>) {
-        self.preempted.retain(|space, peers| {
-            if !spaces.contains(space) {
-                peers.remove(peer);
-            }
+        self.preempted.retain(|_, peers| {
+            peers.remove(peer);
             !peers.is_empty()
         });
+    }
+
+    /// Forgets the earlier turns of a neighbor in a space.
+    pub fn forget(&mut self, peer: &PeerId, space: &SpaceName) {
+        if let Some(peers) = self.preempted.get_mut(space) {
+            peers.remove(peer);
+            if peers.is_empty() {
+                self.preempted.remove(space);
+            }
+        }
     }
 
     fn preempt(

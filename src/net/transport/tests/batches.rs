@@ -31,11 +31,11 @@ impl Wire {
     }
 
     async fn offer(&mut self, spaces: &[SpaceName]) {
-        let hello = Hello {
+        let hello = EarlierHello {
             spaces: spaces.to_vec(),
-            ..Hello::default()
+            ..EarlierHello::default()
         };
-        self.send(StreamMessage::Hello(hello)).await;
+        self.send(StreamMessage::EarlierHello(hello)).await;
     }
 
     async fn poll(&mut self) -> Vec<SpaceName> {
@@ -47,7 +47,10 @@ impl Wire {
     async fn next_request(&mut self) -> StreamMessage {
         loop {
             match self.receive().await {
-                StreamMessage::Hello(_) | StreamMessage::Control(_) => {}
+                StreamMessage::Hello(_)
+                | StreamMessage::EarlierHello(_)
+                | StreamMessage::Offer(_)
+                | StreamMessage::Control(_) => {}
                 request => return request,
             }
         }
@@ -292,7 +295,7 @@ fn a_long_pull_is_applied_in_order_up_to_a_forged_event() {
 
 #[test]
 #[ignore = "slow"]
-fn an_earlier_version_is_offered_1024_spaces_and_pulled_space_by_space() {
+fn an_earlier_version_is_offered_at_most_1024_spaces_and_pulled_space_by_space() {
     let store = Store::in_memory().unwrap();
     let spaces = names(EARLIER_OFFERED_MAX);
     write(&store, &spaces, "pattern");
@@ -301,19 +304,20 @@ fn an_earlier_version_is_offered_1024_spaces_and_pulled_space_by_space() {
     runtime().block_on(async {
         let (mut outbound, mut wire) = link(&ticket, 6).await;
         loop {
-            if let StreamMessage::Hello(hello) = wire.receive().await
+            if let StreamMessage::EarlierHello(hello) = wire.receive().await
                 && hello.spaces.contains(&ticket.key.member_list())
             {
-                break assert_eq!(hello.spaces.len(), EARLIER_OFFERED_MAX);
+                let half = EARLIER_OFFERED_MAX / 2;
+                break assert!((half..=2 * half).contains(&hello.spaces.len()));
             }
         }
 
-        let hello = Hello {
+        let hello = EarlierHello {
             spaces: names(3),
             all_spaces: true,
-            ..Hello::default()
+            ..EarlierHello::default()
         };
-        outbound.send(StreamMessage::Hello(hello)).await;
+        outbound.send(StreamMessage::EarlierHello(hello)).await;
         // The second three pulls stand in for a poll.
         for _ in 0..6 {
             assert!(matches!(

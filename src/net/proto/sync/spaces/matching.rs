@@ -1,85 +1,181 @@
-//! Compares the spaces of this node with those that each neighbor offers.
+//! Compares the spaces of this node with those that each neighbor offers, one name at a time.
 //!
-//! A space that only one of them offers is created here, gets a turn in the rotation, or is
-//! reported as being over a limit. Until then, the neighbor is not in sync.
+//! A space that only one of them offers is created here, gets a turn in an earlier version's hello,
+//! or is reported as being over a limit. Until then, the neighbor is not in sync.
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::mem;
 use std::time::Instant;
 
 use libp2p::PeerId;
 
-use super::{Spaces, Unmatched};
-use crate::model::SpaceName;
-use crate::net::proto::cluster::{Cluster, KnownNode};
-use crate::net::proto::context::Context;
-use crate::net::proto::input::{PullResult, Pulled};
+use super::{Missing, Spaces};
+use crate::model::{SPACES_MAX, STORED_SPACES_MAX, SpaceName};
+use crate::net::proto::cluster::{Cluster, KnownNode, Wants};
+use crate::net::proto::context::{Context, Safeguard};
 use crate::net::proto::links::peer::GossipUse;
-use crate::net::proto::output::Job;
-use crate::net::proto::sync::offer::{Precedence, precedence};
-use crate::net::proto::sync::topics::Subscription;
-use crate::net::proto::wire::{
-    EARLIER_OFFERED_MAX, HIDDEN_MAX, OFFERED_MAX, SET_KEYS_MAX, SPACES_MAX, SpaceKey,
+use crate::net::proto::output::{Action, Job};
+use crate::net::proto::sync::earlier::{Candidates, Earlier};
+use crate::net::proto::sync::neighbor::{Neighbor, Own, close_stream};
+use crate::net::proto::sync::offer::{
+    OfferUpdate, ReceivedOffer, availability_in, set_availability,
 };
-use crate::replica::Outcome;
+use crate::net::proto::sync::topics::{SETTINGS, Subscription};
+use crate::net::proto::wire::{Availability, HelloLimit};
+use crate::tombstone;
 
-/// A node without free slots creates this many spaces at a time. Only a pull shows whether a space
-/// is dormant. If one is not, the node is over the limit, and creates no more.
-const TRIAL_SPACES_MAX: usize = 32;
-/// Bounds the spaces that neighbors offer, and then never deliver.
-const PROVISIONAL_MAX: usize = SPACES_MAX + TRIAL_SPACES_MAX;
-/// The most tombstone spaces that are created ahead of their application spaces.
-const ORPHANS_MAX: usize = HIDDEN_MAX - SPACES_MAX;
-
-/// Returns a function that tells whether a neighbor replicates a space, even if it has yet to
-/// create it.
-fn wanted_by<'a>(node: &KnownNode<'a>) -> impl Fn(SpaceKey) -> bool + Copy + use<'a> {
-    // An announcement is stale if the neighbor has since gone back to a version that makes none. A
-    // full list may have been truncated.
-    let announcement = node.announcement.filter(|entry| {
-        node.peer.accepts_placement() && entry.spaces.listed().len() < SET_KEYS_MAX
-    });
-    let wants_all = node.peer.hello().is_some_and(|hello| hello.all_spaces);
-    move |key| wants_all || announcement.is_some_and(|entry| entry.spaces.contains(key))
-}
+/// The most spaces that one job creates, besides their tombstone spaces. Writes wait for that job.
+const CREATED_MAX: usize = 512;
 
 impl Spaces {
-    /// Schedules pulls of exactly those spaces that both this node and `peer` offer.
-    pub fn reschedule(&mut self, peer: PeerId, cluster: &Cluster, cx: &Context) {
-        let Some(hello) = cluster.peers.get(&peer).and_then(|peer| peer.hello()) else {
+    /// Brings everything that depends on one space up to date. Call [`Self::publish`] afterwards.
+    pub(super) fn reconcile(&mut self, space: &SpaceName, now: Instant) {
+        let own = self.own(space);
+        if availability_in(&self.offered, space) != own.availability {
+            set_availability(&mut self.offered, space, own.availability);
+            self.unpublished.push((space.clone(), own.availability));
+        }
+        match own.key {
+            Some(key) if self.offered.contains_key(space) => self.keys.insert(space.clone(), key),
+            _ => self.keys.remove(space),
+        };
+
+        let peers: Vec<_> = self.neighbors.keys().copied().collect();
+        for peer in peers {
+            if own.availability == Availability::Withdrawn {
+                self.mark_undelivered(peer, space);
+            }
+            self.compare(peer, space, own, now);
+        }
+        self.note_change(space);
+    }
+
+    /// Like [`Self::reconcile`], after a change that concerns only one neighbor.
+    fn reconcile_with(&mut self, peer: PeerId, spaces: &[SpaceName], now: Instant) {
+        for space in spaces {
+            self.compare(peer, space, self.own(space), now);
+            self.note_change(space);
+        }
+    }
+
+    fn reconcile_all_with(&mut self, peer: PeerId, now: Instant) {
+        let spaces: Vec<_> = self.offered.keys().cloned().collect();
+        self.reconcile_with(peer, &spaces, now);
+    }
+
+    /// Returns a neighbor. One that is new offers nothing so far.
+    fn neighbor(&mut self, peer: PeerId, now: Instant) -> &mut Neighbor {
+        if let Entry::Vacant(entry) = self.neighbors.entry(peer) {
+            entry.insert(Neighbor::default());
+            self.reconcile_all_with(peer, now);
+        }
+        self.neighbors.entry(peer).or_default()
+    }
+
+    pub(super) fn own(&self, space: &SpaceName) -> Own {
+        let key = self.replicates(space).then(|| self.key(space));
+        let is_shared = key.is_some() || *space == self.member_list;
+        let availability = if !is_shared || !self.stored.contains(space) {
+            Availability::Withdrawn
+        } else if self.stored.is_unused(space) {
+            Availability::Unused
+        } else {
+            Availability::Used
+        };
+        Own { availability, key }
+    }
+
+    fn compare(&mut self, peer: PeerId, space: &SpaceName, own: Own, now: Instant) {
+        // An earlier version withdraws a space as soon as it is equal.
+        self.record_delivery(peer, space);
+        if let Some(neighbor) = self.neighbors.get_mut(&peer) {
+            let is_common = neighbor.compare(space, own);
+            self.schedule.set_common(peer, space, is_common, now);
+            if let Some(earlier) = &mut neighbor.earlier {
+                earlier.reconsider(now);
+            }
+        }
+    }
+
+    /// Updates whether a space has to be created, and records that its placement may have changed.
+    pub(super) fn note_change(&mut self, space: &SpaceName) {
+        self.visits += 1;
+        for kind in [Missing::Needed, Missing::Application, Missing::Orphan] {
+            self.missing.remove(&(kind, space.clone()));
+        }
+        self.missing
+            .extend(self.missing_kind(space).map(|kind| (kind, space.clone())));
+
+        // A neighbor can offer any name, and must not make the journal grow.
+        if !space.is_local() && (self.stored.contains(space) || self.selection.names(space)) {
+            self.placement_changes.record(space);
+        }
+    }
+
+    pub(super) fn missing_kind(&self, space: &SpaceName) -> Option<Missing> {
+        let mut neighbors = self.neighbors.values();
+        if self.stored.contains(space) || !neighbors.any(|each| each.only_there().contains(space)) {
+            None
+        } else if !space.is_local() {
+            Some(Missing::Application)
+        } else if *space == *SETTINGS || self.stored.owner_of(space).is_some() {
+            Some(Missing::Needed)
+        } else {
+            Some(Missing::Orphan)
+        }
+    }
+
+    /// Applies a change to the list of a neighbor that is connected.
+    pub fn on_offer(
+        &mut self,
+        peer: PeerId,
+        mut received: ReceivedOffer,
+        cluster: &Cluster,
+        cx: &mut Context,
+    ) {
+        let neighbor = self.neighbor(peer, cx.now.instant);
+        if !neighbor.expects(&received) && cx.is_enabled(Safeguard::IgnoreReplacedStreams) {
+            return close_stream(peer, &received, cx);
+        }
+        received.offer.is_complete |= !cx.is_enabled(Safeguard::AwaitCompleteOffers);
+        let changed = neighbor.receive(received);
+
+        self.schedule.open(peer, cx.now.instant);
+        self.reconcile_with(peer, &changed, cx.now.instant);
+        self.update_topics_of(peer, cluster);
+        self.create_missing(cx);
+    }
+
+    /// Call this when an outbound stream has opened. `limit` is that of the peer's version.
+    pub fn set_hello_limit(
+        &mut self,
+        peer: PeerId,
+        limit: Option<HelloLimit>,
+        cluster: &Cluster,
+        cx: &mut Context,
+    ) {
+        let neighbor = self.neighbor(peer, cx.now.instant);
+        // The peer may have dropped a space and added it again, so nothing counts as delivered.
+        let previous = mem::replace(&mut neighbor.earlier, limit.map(Earlier::new));
+        if previous.is_none() && limit.is_none() {
             return;
-        };
-        self.record_deliveries(&peer);
-        let previous = self.unmatched.remove(&peer).unwrap_or_default();
+        }
+        if previous.is_some_and(|earlier| earlier.is_rotating()) {
+            cx.network(Action::Offer(OfferUpdate::Turn(peer, None)));
+        }
+        self.rotate(peer, cluster, cx);
+        self.reconcile_all_with(peer, cx.now.instant);
+    }
 
-        let theirs: BTreeSet<_> = hello.spaces.iter().cloned().collect();
-        let common = &theirs & &self.offered;
-        let here = self
-            .keys
-            .iter()
-            .filter(|(space, _)| !common.contains(*space) && !self.unused.contains(*space));
-        let there = theirs
-            .difference(&self.replicated)
-            .filter(|space| self.replicates(space) && !hello.unused.contains(*space));
-
-        let proposed = &(&theirs & &self.allocation.dormant) - &hello.unused;
-        let mut delivered = previous.delivered;
-        delivered.retain(|space| self.allocation.dormant.contains(space));
-        let may_rotate = theirs.len() >= OFFERED_MAX / 2 || !delivered.is_subset(&theirs);
-
-        let accepts_shared =
-            hello.all_spaces || cluster.node(peer).peer.gossip == GossipUse::SharedTopic;
-        let unmatched = Unmatched {
-            here: here.map(|(space, key)| (space.clone(), *key)).collect(),
-            there: there.cloned().collect(),
-            proposed,
-            delivered,
-            is_full: theirs.iter().filter(|space| !space.is_local()).count() >= SPACES_MAX,
-            may_rotate,
-            subscription: Subscription::new(&theirs, accepts_shared),
-        };
-        self.unmatched.insert(peer, unmatched);
-        self.is_rotation_due = true;
-        self.schedule.set(peer, &common, cx.now.instant);
+    /// Works out which gossip a neighbor receives.
+    pub fn update_topics_of(&mut self, id: PeerId, cluster: &Cluster) {
+        if let Some(neighbor) = self.neighbors.get_mut(&id)
+            && let Some(peer) = cluster.peers.get(&id)
+        {
+            let selects_all = peer.hello().is_some_and(|hello| hello.all_spaces);
+            let accepts_shared = selects_all || peer.gossip == GossipUse::SharedTopic;
+            neighbor.subscription = Subscription::new(&neighbor.offered, accepts_shared);
+        }
     }
 
     /// The spaces that this node and a neighbor should both offer, but one of them does not.
@@ -87,149 +183,103 @@ impl Spaces {
         &'a self,
         node: &KnownNode<'a>,
     ) -> impl Iterator<Item = &'a SpaceName> + use<'a> {
-        let is_wanted = wanted_by(node);
-        let unmatched = self.unmatched.get(&node.id).into_iter();
-        unmatched.flat_map(move |unmatched| {
-            let here = unmatched
-                .here
-                .iter()
-                .filter(move |(_, key)| is_wanted(*key));
-            here.map(|(space, _)| space)
-                .filter(|space| !unmatched.delivered.contains(*space))
-                .chain(&unmatched.there)
-                .chain(unmatched.proposed.difference(&self.offered))
-        })
+        let neighbor = self.neighbors.get(&node.id).filter(|each| each.is_complete);
+        neighbor.map(|each| each.absent(node)).into_iter().flatten()
     }
 
-    /// Explains which limit keeps spaces from syncing with a neighbor, if any does.
+    /// Whether a neighbor has a replica of `space`. `None` if its list does not show that.
+    pub fn is_replica(&self, peer: &PeerId, space: &SpaceName) -> Option<bool> {
+        let neighbor = self.neighbors.get(peer).filter(|each| each.is_complete)?;
+        if neighbor.offered.contains_key(space) {
+            return Some(true);
+        }
+        match &neighbor.earlier {
+            // An earlier version may list a space only while this node needs it.
+            Some(earlier) if earlier.is_delivered(space) || !self.is_offered(space) => None,
+            _ => Some(false),
+        }
+    }
+
+    /// Explains which limit keeps spaces from syncing with a neighbor, if any does. The text names
+    /// no space, because barriers relay it to other nodes.
     pub fn limit_problem(&self, node: &KnownNode<'_>) -> Option<String> {
-        if node.peer.has_earlier_limit() {
-            let is_full = node.peer.hello()?.spaces.len() >= EARLIER_OFFERED_MAX;
-            let is_withheld = |space| self.withheld.contains(space);
-            let is_refused = |space| is_full && self.offered.contains(space);
-            let mut pending = self.session(&node.id)?.pending();
-            if self
-                .absent(node)
-                .any(|space| is_withheld(space) || is_refused(space))
-                || pending.any(|(space, progress)| progress.behind() > 0 && is_withheld(space))
+        let neighbor = self.neighbors.get(&node.id)?;
+        let is_missing = |space| !self.stored.contains(space);
+        if self.stored.len() >= STORED_SPACES_MAX && neighbor.only_there().iter().any(is_missing) {
+            return Some(format!(
+                "some spaces do not sync: a node stores at most {SPACES_MAX}"
+            ));
+        }
+
+        let earlier = neighbor.earlier.as_ref()?;
+        let mut absent = self.absent(node).filter(|space| !is_missing(space));
+        let limit = match earlier.limit.applications {
+            Some(limit)
+                if absent.any(|space| !space.is_local() && earlier.was_presented(space))
+                    && earlier.is_full(&neighbor.offered) =>
             {
-                return Some(format!(
-                    "some spaces do not sync until the peer is upgraded: its version replicates \
-                     at most {EARLIER_OFFERED_MAX} spaces, including hidden ones"
-                ));
+                format!("{limit} spaces")
             }
-        }
-
-        let is_peer_full = self.unmatched.get(&node.id)?.is_full;
-        let has_overflowed = !self.allocation.over_limit.is_empty();
-        if !has_overflowed && !is_peer_full {
-            return None;
-        }
-        let is_left_out = |space: &SpaceName| match &self.rotation {
-            _ if !self.replicated.contains(space) => has_overflowed,
-            Some(rotation) if self.awaits_turn(space) => {
-                is_peer_full && rotation.proposed.has_expired(space)
+            None if absent.next().is_some()
+                && (earlier.is_rotating() || earlier.is_full(&neighbor.offered)) =>
+            {
+                format!("{} spaces, including hidden ones", earlier.limit.spaces)
             }
-            _ => is_peer_full,
+            _ => return None,
         };
-        // The text names no space, because barriers relay it to other nodes.
-        self.absent(node)
-            .any(|space| !space.is_local() && is_left_out(space))
-            .then(|| format!("some spaces do not sync: a node replicates at most {SPACES_MAX}"))
+        Some(format!(
+            "some spaces do not sync until the peer is upgraded: its version replicates at most \
+             {limit}"
+        ))
     }
 
-    /// Whether a neighbor may have spaces that it does not offer.
-    pub fn may_have_more(&self, peer: &PeerId) -> bool {
-        let unmatched = self.unmatched.get(peer);
-        unmatched.is_some_and(|unmatched| unmatched.is_full || unmatched.may_rotate)
+    /// Whether only a neighbor itself can tell that it is missing no space.
+    pub fn may_have_more(&self, node: &KnownNode<'_>) -> bool {
+        let Some(neighbor) = self.neighbors.get(&node.id) else {
+            return false;
+        };
+        let is_selection_unknown = node.peer.accepts_placement()
+            && matches!(node.wants(), Wants::Unknown)
+            && !neighbor.only_here().is_empty();
+        is_selection_unknown
+            || matches!(&neighbor.earlier, Some(earlier) if earlier.may_have_more(&neighbor.offered))
     }
 
-    /// Whether a space is only offered in turns.
-    pub fn awaits_turn(&self, space: &SpaceName) -> bool {
-        self.rotation.is_some() && self.allocation.dormant.contains(space)
+    /// Whether a neighbor may not see that this node has yet to sync spaces with it.
+    pub fn has_unseen_spaces(&self, node: &KnownNode<'_>) -> bool {
+        matches!(self.neighbors.get(&node.id), Some(neighbor) if !neighbor.only_there().is_empty())
+            || self.is_rotating(&node.id) && self.absent(node).next().is_some()
+    }
+
+    /// Whether spaces are offered to a neighbor in turns.
+    pub fn is_rotating(&self, peer: &PeerId) -> bool {
+        let earlier = self
+            .neighbors
+            .get(peer)
+            .and_then(|each| each.earlier.as_ref());
+        earlier.is_some_and(Earlier::is_rotating)
     }
 
     /// Creates the spaces that peers offer and this node is missing, one batch at a time.
     pub fn create_missing(&mut self, cx: &mut Context) {
-        let offered = self.unmatched.values().flat_map(|spaces| &spaces.there);
-        let missing: BTreeSet<_> = offered.filter(|space| !self.is_over_limit(space)).collect();
-        if self.is_creating || missing.is_empty() {
+        if self.is_creating {
             return;
         }
-
-        self.provisional
-            .retain(|space| self.keys.contains_key(space));
-        let mut capacity = SPACES_MAX - self.slots().len();
-        if self.allocation.over_limit.is_empty() {
-            capacity = capacity.max(TRIAL_SPACES_MAX);
+        let room = STORED_SPACES_MAX.saturating_sub(self.stored.len());
+        let mut batch = Vec::new();
+        for (kind, space) in self.missing.iter().take(CREATED_MAX) {
+            if *kind != Missing::Needed && batch.len() >= room {
+                break;
+            }
+            let tombstones = (*kind == Missing::Application).then(|| tombstone::space_of(space));
+            batch.extend(tombstones.filter(|name| self.missing_kind(name).is_some()));
+            batch.push(space.clone());
         }
-        let is_arriving = |space: &&_| {
-            self.unmatched
-                .values()
-                .any(|spaces| spaces.proposed.contains(*space))
-        };
-        let arriving = self.provisional.iter().filter(is_arriving).count();
 
-        let (hidden, applications): (Vec<_>, Vec<_>) =
-            missing.into_iter().partition(|space| space.is_local());
-        let count = capacity
-            .saturating_sub(arriving)
-            .min(PROVISIONAL_MAX - self.provisional.len())
-            .min(applications.len());
-        let (created, postponed) = applications.split_at(count);
-
-        let mut batch: Vec<_> = created.iter().copied().cloned().collect();
-        self.provisional.extend(batch.iter().cloned());
-        batch.extend(self.hidden_to_create(&hidden, created, postponed));
         if !batch.is_empty() {
             self.is_creating = true;
             cx.store(Job::CreateSpaces(batch));
         }
-    }
-
-    /// Selects from the `missing` hidden spaces, given which application spaces are being created.
-    fn hidden_to_create(
-        &self,
-        missing: &[&SpaceName],
-        created: &[&SpaceName],
-        postponed: &[&SpaceName],
-    ) -> Vec<SpaceName> {
-        let stored = self.keys.keys().filter(|space| !space.is_local());
-        let owners = stored.chain(created.iter().copied());
-        let owners: BTreeSet<_> = owners.map(|space| self.key(space)).collect();
-        let left_out = postponed.iter().copied().chain(&self.allocation.over_limit);
-        let left_out: BTreeSet<_> = left_out.map(|space| self.key(space)).collect();
-        let mut orphans = self
-            .keys
-            .values()
-            .filter(|key| !owners.contains(key))
-            .count();
-
-        let mut selected = Vec::new();
-        for space in missing {
-            let key = self.key(space);
-            let is_orphan = !owners.contains(&key) && precedence(space) == Precedence::Tombstones;
-            if left_out.contains(&key) || is_orphan && orphans >= ORPHANS_MAX {
-                continue;
-            }
-            orphans += usize::from(is_orphan);
-            selected.push((*space).clone());
-        }
-        selected
-    }
-
-    /// Ends the provisional state of the spaces that have been pulled in full. Returns whether
-    /// [`Self::refresh`] must be called.
-    pub fn confirm_provisional(&mut self, pulled: &Pulled) -> bool {
-        let before = self.provisional.len();
-        for (space, result) in &pulled.results {
-            if matches!(result, PullResult::Ended(Outcome::UpToDate { .. }))
-                && !self.unused.contains(space)
-            {
-                self.provisional.remove(space);
-            }
-        }
-        self.provisional.len() < before
     }
 
     /// After a failure, the next attempt waits for a periodic [`Self::create_missing`].
@@ -240,58 +290,112 @@ impl Spaces {
         }
     }
 
-    /// Call this when a neighbor may want other spaces than before.
-    pub fn on_placement_changed(&mut self) {
-        self.is_rotation_due = true;
-    }
-
-    /// Call this after a commit to `space`.
-    pub(super) fn mark_undelivered(&mut self, space: &SpaceName) {
-        for unmatched in self.unmatched.values_mut() {
-            self.is_rotation_due |= unmatched.delivered.remove(space);
+    /// Call this when a neighbor may want other spaces than before, or has pulled some.
+    pub fn reconsider_turns(&mut self, now: Instant) {
+        let neighbors = self.neighbors.values_mut();
+        for earlier in neighbors.filter_map(|neighbor| neighbor.earlier.as_mut()) {
+            earlier.reconsider(now);
         }
     }
 
-    /// Remembers which dormant spaces are in sync with a neighbor, before their turn ends.
-    fn record_deliveries(&mut self, peer: &PeerId) {
-        if let Some(session) = self.schedule.session(peer)
-            && let Some(unmatched) = self.unmatched.get_mut(peer)
-        {
-            let dormant = session
-                .spaces()
-                .filter(|space| self.allocation.dormant.contains(*space));
-            for space in dormant.filter(|space| session.is_equal(space)) {
-                unmatched.delivered.insert(space.clone());
+    /// Call this after a commit to `space`.
+    pub(super) fn on_changed(&mut self, space: &SpaceName, now: Instant) {
+        let peers: Vec<_> = self.neighbors.keys().copied().collect();
+        for peer in peers {
+            if self.mark_undelivered(peer, space) {
+                self.reconcile_with(peer, std::slice::from_ref(space), now);
             }
         }
     }
 
-    /// Chooses the dormant spaces to offer, and returns whether the choice has changed.
-    pub(super) fn advance_rotation(&mut self, cluster: &Cluster, now: Instant) -> bool {
-        let Some(mut rotation) = self.rotation.take() else {
+    fn mark_undelivered(&mut self, peer: PeerId, space: &SpaceName) -> bool {
+        let earlier = self
+            .neighbors
+            .get_mut(&peer)
+            .and_then(|each| each.earlier.as_mut());
+        earlier.is_some_and(|earlier| earlier.mark_undelivered(space))
+    }
+
+    /// Remembers that a space is in sync with an earlier version, which may stop listing it. If it
+    /// has patterns, that would mean that it is over the version's limit.
+    fn record_delivery(&mut self, peer: PeerId, space: &SpaceName) {
+        if let Some(earlier) = self
+            .neighbors
+            .get_mut(&peer)
+            .and_then(|each| each.earlier.as_mut())
+            && matches!(self.schedule.session(&peer), Some(session) if session.is_equal(space))
+            && self.offered.contains_key(space)
+            && !self.stored.has_patterns(space)
+        {
+            earlier.mark_delivered(space);
+        }
+    }
+
+    /// Gives the next spaces their turn with each neighbor for which `is_due` holds.
+    pub(super) fn rotate_where(
+        &mut self,
+        is_due: impl Fn(&Earlier) -> bool,
+        cluster: &Cluster,
+        cx: &mut Context,
+    ) {
+        let neighbors = self.neighbors.iter();
+        let due = neighbors.filter(|(_, each)| each.earlier.as_ref().is_some_and(&is_due));
+        let peers: Vec<_> = due.map(|(peer, _)| *peer).collect();
+        for peer in peers {
+            // Only a space that the neighbor lists can be or become common.
+            let spaces: Vec<_> = self.neighbors[&peer].offered.keys().cloned().collect();
+            for space in &spaces {
+                self.record_delivery(peer, space);
+            }
+            if self.rotate(peer, cluster, cx) {
+                self.reconcile_with(peer, &spaces, cx.now.instant);
+            }
+        }
+    }
+
+    /// Chooses the spaces to list for a neighbor, and returns whether they have changed.
+    fn rotate(&mut self, peer: PeerId, cluster: &Cluster, cx: &mut Context) -> bool {
+        let Some(neighbor) = self.neighbors.get_mut(&peer) else {
+            return false;
+        };
+        let Some(earlier) = &mut neighbor.earlier else {
             return false;
         };
 
-        let dormant = &self.allocation.dormant - &self.unused;
-        // A drop asks the neighbors that offer its space to take over.
-        let mut undelivered = &self.draining & &self.allocation.dormant;
-        let mut proposed = BTreeSet::new();
-        let neighbors: Vec<_> = self.unmatched.keys().copied().collect();
-        for peer in neighbors {
-            self.record_deliveries(&peer);
-            let unmatched = &self.unmatched[&peer];
-            let is_wanted = wanted_by(&cluster.node(peer));
-            let lacking = dormant.difference(&unmatched.delivered);
-            undelivered.extend(lacking.filter(|space| is_wanted(self.key(space))).cloned());
-            proposed.append(&mut (&unmatched.proposed & &self.allocation.dormant));
-        }
+        // Without an announcement, the neighbor may want any space.
+        let wants = cluster.node(peer).wants();
+        let mut live = Vec::new();
+        let [mut urgent, mut others] = [const { Vec::new() }; 2];
+        for (space, owner) in self.stored.pairs() {
+            let (Some(key), Some(Availability::Used)) =
+                (self.keys.get(space), self.offered.get(space))
+            else {
+                continue;
+            };
+            let is_live = self.stored.has_patterns(owner);
+            live.extend(is_live.then_some(space));
 
-        let mut capacity = OFFERED_MAX - self.allocation.permanent.len();
-        let mut has_changed = rotation.proposed.update(&undelivered, capacity / 2, now);
-        capacity -= rotation.proposed.chosen().count();
-        has_changed |= rotation.accepted.update(&proposed, capacity, now);
-        self.is_rotation_due = !undelivered.is_empty() || proposed.len() > capacity;
-        self.rotation = Some(rotation);
-        has_changed
+            // A drop asks the neighbors that offer its space to take over.
+            let is_new = !earlier.is_delivered(space) || self.draining.contains(space);
+            let is_wanted = matches!(wants, Wants::Unknown)
+                || wants.contains(*key)
+                || neighbor.offered.contains_key(space);
+            if is_new && is_wanted {
+                if is_live { &mut urgent } else { &mut others }.push(space);
+            }
+        }
+        let candidates = Candidates {
+            ours: &self.offered,
+            theirs: &neighbor.offered,
+            permanent: [&self.member_list, &SETTINGS],
+            live,
+            undelivered: [urgent, others].concat(),
+        };
+        if !earlier.rotate(candidates, cx.now.instant) {
+            return false;
+        }
+        let listed = earlier.listed().cloned();
+        cx.network(Action::Offer(OfferUpdate::Turn(peer, listed)));
+        true
     }
 }

@@ -175,8 +175,8 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.entries_at(&self.key(pattern))
     }
 
-    /// Like [`Replica::entries`], for a plan that concerns only the `named` episodes. Reads no
-    /// others of a large pattern, and lets the plan edit its blocks in place.
+    /// Like [`Replica::entries`], for a plan that concerns only the `named` episodes. If those are
+    /// a small part of a large pattern, reads no others, and lets the plan edit blocks in place.
     pub fn entries_with(
         &self,
         pattern: &PatternId,

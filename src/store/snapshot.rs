@@ -33,7 +33,8 @@ impl Space {
     /// Returns an in-memory snapshot of all patterns, shared between callers.
     ///
     /// The first call reads every pattern. Later calls read only the patterns that have changed
-    /// since, locally or on other nodes. Damaged patterns are skipped.
+    /// since, locally or on other nodes. Damaged patterns are skipped. In a tombstone space, each
+    /// call also reads the digests of all deleted episodes.
     ///
     /// The patterns stay in memory until the store is closed or the space is dropped. For a single
     /// pass, use [`Space::iter`].

@@ -2,7 +2,8 @@
 //!
 //! An erasure deletes the tombstone too, so only salted digests of the episodes remain. They are
 //! markers of sentinel patterns, whose random ids are the salts. Erasures share a sentinel until it
-//! is full. A lookup takes one hash for all sentinels with hints, and one for each of the others.
+//! is full. Sentinels with hints share a salt for those, so a lookup hashes once for each shared
+//! salt, and once for each sentinel without hints.
 
 mod table;
 
@@ -291,11 +292,16 @@ impl Erased {
         let mut markers = markers.iter().peekable();
         while markers.peek().is_some() {
             nonce = nonce.wrapping_add(1);
-            let (salt, mut size) = match sentinels.next() {
-                Some((salt, sentinel)) => (salt.clone(), sentinel.size),
+            let (salt, mut size, shared) = match sentinels.next() {
+                // An earlier version has written to the sentinel, so its hints would not be used.
+                Some((salt, sentinel)) if sentinel.hints.is_empty() && sentinel.has_episodes() => {
+                    (salt.clone(), sentinel.size, None)
+                }
+                Some((salt, sentinel)) => (salt.clone(), sentinel.size, shared),
                 None => (
                     PatternId::new(&format!("{ERASED_PREFIX}{}", nonce_text(nonce)))?,
                     0,
+                    shared,
                 ),
             };
 

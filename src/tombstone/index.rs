@@ -28,7 +28,7 @@ const QUANTIZATION_ERROR: i32 = 1 << 20;
 pub struct Tombstones {
     /// All patterns but those that [hold digests](holds_digests).
     pub patterns: Snapshot,
-    /// The content of those, read no earlier than `patterns`.
+    /// The content of the patterns that hold digests, read no earlier than `patterns`.
     pub erased: Arc<Erased>,
 }
 

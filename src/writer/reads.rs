@@ -294,7 +294,8 @@ impl Writer {
         Ok((patterns.into_iter().flatten().collect(), next_key))
     }
 
-    /// Reads all patterns of a tombstone space, without the many markers of those that hold digests.
+    /// Reads all patterns of a tombstone space, without the many markers of those that hold
+    /// digests.
     pub fn tombstones(&self, space: &SpaceName) -> Result<Vec<Pattern>> {
         let mut tombstones = Vec::new();
         let mut next = Some(Key::default());

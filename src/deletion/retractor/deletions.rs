@@ -27,7 +27,7 @@ pub struct Deletions {
     queued: BTreeMap<PatternId, Detail>,
     /// The patterns with a quote or without episodes, which a lookup by episode does not find.
     unindexed: BTreeSet<PatternId>,
-    /// Whether those need another check, for which their episodes are not needed.
+    /// Whether the `unindexed` patterns need another check, which does not read their episodes.
     has_stale_unindexed: bool,
 }
 
@@ -114,7 +114,8 @@ impl Deletions {
                 continue;
             };
             let has_quote = pattern.texts().any(|text| Quote::parse(text).is_some());
-            if has_quote || (pattern.episodes.is_empty() && !pattern.sources.has_manual_writes) {
+            let is_empty = pattern.is_whole() && pattern.episodes.is_empty();
+            if has_quote || (is_empty && !pattern.sources.has_manual_writes) {
                 self.unindexed.insert(id.clone());
             } else {
                 self.unindexed.remove(id);
@@ -147,7 +148,7 @@ impl Deletions {
         self.queued.extend(whole);
     }
 
-    /// Queues the patterns that have an episode which another node has deleted since the last check.
+    /// Queues the patterns with an episode that another node has deleted since the last check.
     fn queue_for_new_deletions(&mut self, writer: &Writer) -> Result<()> {
         let new = self.erased.since(&self.covered);
         if new.deleted_count() == self.looked_up {

@@ -25,7 +25,7 @@ use crate::store::{Store, open_memory};
 /// see the same facts.
 ///
 /// Every call covers only one `space` of the store, by default "default", or else the `shared`
-/// memory with that name. To keep users apart, give each a space. A node replicates at most 1,024
+/// memory with that name. To keep users apart, give each a space. A store has room for 20,000
 /// spaces.
 ///
 /// Methods take a fact as a `Fact`, as its id or as its exact text. They raise `NotFoundError` if

@@ -75,7 +75,10 @@ fn tombstones(space: &Space) -> Result<Vec<Pattern>> {
 fn compare(node: &Node, spaces: [&Space; 2]) -> Result {
     assert_same(node, "a pattern", spaces, patterns)?;
     assert_same(node, "a tombstone", spaces, tombstones)?;
-    assert_same(node, "a root", spaces, |space| space.replication().root())?;
+    // A root also covers a pattern that is only hidden, because its removal cannot be stored.
+    if !node.may_have_failed() || spaces[0].len()? == patterns(spaces[0])?.len() {
+        assert_same(node, "a root", spaces, |space| space.replication().root())?;
+    }
     assert_same(node, "a belief", spaces, |space| {
         Ok(describe(&summaries(space)?))
     })?;

@@ -2,7 +2,8 @@
 //!
 //! Other threads submit jobs through a [`Writer`] handle. The thread runs queued jobs in order and
 //! makes them durable with a group commit. Most reads use the index and the log directly, on the
-//! caller's thread. `docs/design.md` says which ones wait for the writer.
+//! caller's thread. A read waits for the writer if it needs a Merkle root, a rebuilt index, the end
+//! of a merge, or the retraction of deleted episodes.
 //!
 //! Callers, listeners and readers only see a change once it is durable. After a failed commit, the
 //! thread discards the uncommitted changes and reopens the replicas from disk.

@@ -4,6 +4,10 @@
 //! Each observation is assigned to the nearest pattern with the same meaning, or becomes a new
 //! pattern. Observations assigned to the same pattern are merged, and the result is diffed against
 //! the stored pattern so that only new information is written.
+//!
+//! Separated nodes can give one id to different meanings. The pattern is then grouped by the
+//! embedding with the lowest digest, and the other meaning becomes a pattern of its own when an
+//! engine next reports it.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

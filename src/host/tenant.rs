@@ -24,8 +24,14 @@ const SUFFIX_DIGITS: usize = 8;
 ///
 /// [`report`](Self::report) and [`forget`](Self::forget) wait until their changes are durable. The
 /// other methods read memory, after loading the patterns that have changed since the last call.
-/// They change no data. They wait for a commit only if the store is damaged, or a large sync is
-/// being merged after a local write. No method waits for a peer.
+/// They change no data, and take no lock that is held across a commit. No method waits for a peer.
+///
+/// A read can still wait for a write to the disk in these cases:
+///
+/// - A large sync is being merged, and this node has written since the merge began.
+/// - The read meets damage or an I/O error, which may take a rebuild of the index.
+/// - The search index outgrows its 16 MiB of memory, and is written to a file.
+/// - The read needs a page of the index that sled has evicted, and has yet to write.
 ///
 /// A deleted episode is hidden as soon as its deletion has arrived. After the erasure of its space
 /// on another node, a tenant has no beliefs until a background thread has applied that.

@@ -6,6 +6,9 @@
 //! 2. **Commit.** One rename puts the key in place. Readers use the pending records if the key is
 //!    there, and ignore them otherwise.
 //! 3. **Settle.** The key file and the records are brought up to date. A start repeats this step.
+//!
+//! The key and its records must change together, or a crash would look like a rollback. Earlier
+//! versions skip the first step, so a crash during their change can require `join --accept-key`.
 
 mod former;
 mod history;

@@ -12,7 +12,26 @@
 //! Every change is an [`Edit`](edit::Edit). [`apply`] validates it, asks [`resolve`] what the space
 //! knows about the text, and plans the writes. [`commit`] carries them out, and is the only code
 //! that writes facts or pins. The other files turn the requests of users and assistants into edits.
-//! `docs/design/facts.md` has the rules and their reasons.
+//! `docs/design/facts.md` gives the reasons for the design.
+//!
+//! Each space has a grow-only set of **retired ids**. Every edit follows these rules:
+//!
+//! 1. **Duplicates are one fact.** Concurrent edits can give several patterns the same entity and
+//!    text. Readers merge them, and a correction, pin or deletion applies to all.
+//! 2. **Removing a text retires its id.** This covers deleting, erasing and correcting, but not an
+//!    import's retraction. A corrected fact keeps its id, so the correction retires a hash of that
+//!    id instead. An import never creates a fact whose first id is retired.
+//! 3. **Stating a deleted text creates a new fact.** Its id also hashes a counter, which skips used
+//!    ids. Restating the first text of a live, corrected fact is refused.
+//! 4. **An import takes back what it added before it heard of a deletion.** Ids stay retired, so
+//!    machines cannot keep undoing each other's changes.
+//! 5. **A correction writes the whole fact,** including its entity and sources.
+//! 6. **A pattern without its text is not a fact,** and does not hide the fact in the trash.
+//! 7. **A successor inherits the projects and the pin.** This applies when a fact is corrected to
+//!    an existing text, or moved. Only a person's command carries a pin to a shared fact or another
+//!    memory.
+//! 8. **An erasure covers the fact, whatever its ids:** live and deleted copies, leftover
+//!    tombstones, and the user's pins.
 
 pub mod apply;
 mod commit;

@@ -7,6 +7,9 @@
 //! on read and dropped from the lists when the index is saved.
 //!
 //! The file is derived data, like the pattern index, and is deleted with it.
+//!
+//! The episodes and the time of a large pattern are not indexed, so that its document need not
+//! change while an engine adds evidence. A lookup by episode reads one block of each such pattern.
 
 pub mod background;
 pub mod bitmap;

@@ -179,6 +179,8 @@ pub fn count_predecessors(log: &Log, earlier: &[Position]) -> io::Result<usize> 
 /// Before a missing tail, the log is a complete earlier state of the store. Neither the index nor a
 /// later file has an event of the tail, so peers send those events again, and take nothing for
 /// removed. Reads the log up to its first other damage.
+///
+/// `verify` and `dump` still fail until a repair, so that no good backup is overwritten.
 pub fn missing_tails(
     log: &Log,
     indexed: &Spaces,

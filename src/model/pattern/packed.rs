@@ -4,6 +4,9 @@
 //! all ids have the same byte there, a lowercase hexadecimal digit, or any byte. A **record** holds
 //! the 0, 4 or 8 bits of each position. That is lossless and preserves the order, so a group is one
 //! sorted set of records of equal width. An id that does not fit widens the template.
+//!
+//! An unpacked UUID takes about 90 bytes. Patterns stay unpacked if a tombstone applies to them, or
+//! once the process has called `snapshot` or `current_beliefs` on their space.
 
 mod records;
 

@@ -14,7 +14,7 @@ use crate::platform::{Stream, open_files_max};
 use crate::writer::{Error, ErrorKind, Result, lock};
 
 const CALLS_MAX: usize = 64;
-/// One for each space that a node can replicate.
+/// Each waiting watcher occupies a thread, so further ones poll.
 const WATCHERS_MAX: usize = 1024;
 /// A client that has been idle for this long is considered finished.
 const IDLE_THRESHOLD: Duration = Duration::from_millis(50);

@@ -22,6 +22,7 @@ use crate::storage::index::rows::{BLOCK_PREFIX_LENGTH, damaged};
 /// The end of a pattern's last block. It follows every episode, because UTF-8 has no such byte.
 pub const LAST_END: &[u8] = &[0xff];
 /// The longest end of a range. A checkpoint cannot hold a key of more than 255 bytes.
+/// Episodes that agree in this many bytes share one block, however large it gets.
 const END_MAX: usize = u8::MAX as usize - BLOCK_PREFIX_LENGTH;
 /// About how many bytes a pair takes in addition to its episode.
 const PAIR_OVERHEAD: usize = 7;

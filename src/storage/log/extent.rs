@@ -10,6 +10,8 @@
 //! Missing bytes at either end stay part of the log, as a **gap** that reads like a damaged record.
 //! Files before the recorded start are not part of the log: see `storage/strays.rs`.
 //!
+//! `FORMAT` is created after the first log file, so it shows when all of them are missing.
+//!
 //! [`Files::last_known_file`]: super::files::Files::last_known_file
 
 use std::collections::BTreeMap;

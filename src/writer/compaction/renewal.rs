@@ -5,6 +5,9 @@
 //! of sled's file is obsolete, or if a full disk has forced the index into memory.
 //!
 //! No renewal begins unless the disk has space for the copy.
+//!
+//! If an erasure finds no space, it deletes the index and replays the log, and other calls wait for
+//! that.
 
 use std::collections::BTreeSet;
 use std::io;

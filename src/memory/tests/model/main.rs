@@ -1,5 +1,5 @@
 //! Runs random histories of edits on the real stores of two or three machines, and checks what
-//! their user expects. `docs/design/facts.md` has the rules that make this hold.
+//! their user expects. `src/memory/facts.rs` has the rules that make this hold.
 //!
 //! `history` generates steps, and `world` passes each to a `replica`. `expect` compares the `view`s
 //! before and after a step, and `traces` searches the files after an erasure. A seed determines the

@@ -9,6 +9,9 @@
 //! covers every event that it has confirmed, and two concurrent drops cannot confirm each other.
 //! Each drop has a new id, so an earlier confirmation cannot complete it. A drop that times out or
 //! is interrupted lifts the fence, and changes nothing.
+//!
+//! An earlier pull would not do as a confirmation, because the neighbor may since have dropped the
+//! space and added it again, empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -160,6 +160,10 @@ pub enum Verb {
         confidence: bool,
     },
     /// Remove patterns, or move facts to the trash
+    ///
+    /// `removed` restores a fact from the trash. Any other pattern can be restored only from a
+    /// backup, unless an engine still reports it. The text stays in the history until the log is
+    /// compacted.
     Remove(changes::Remove),
     /// Replace the text of a fact
     Correct {
@@ -183,7 +187,10 @@ pub enum Verb {
     /// be restored for 90 days. A consolidation engine, which repeatedly reports everything it
     /// knows, cannot recreate a manually removed pattern until most of its evidence is new. The
     /// list also includes removed patterns that engines still report, and those that were removed
-    /// forever.
+    /// forever. Such a pattern is restored without its text.
+    ///
+    /// A restored fact regains its projects, pin and conflicting versions. If no whole word
+    /// matches, --bring-back accepts a prefix of four or more letters that identifies one fact.
     Removed {
         /// Only include facts that contain all of these words
         words: Vec<String>,
@@ -199,6 +206,10 @@ pub enum Verb {
     /// Each node whose log has a record of the patterns rewrites its log, which drops the history
     /// of all its patterns. For a fact, so does every other node that has the space. This cannot
     /// be undone.
+    ///
+    /// The command lists which peers have finished, but cannot tell for machines that sync only
+    /// through a remote. A locked-out machine counts as away until you `revoke` or `forget` it, and
+    /// a configured peer counts even if it was never reached.
     Erase(erase::Erase),
     /// Print changes as they happen
     Watch {
@@ -235,6 +246,9 @@ pub enum Verb {
     /// Show, install or remove the local model for semantic search
     Model(model::Model),
     /// Print a service file or script that starts `serve` at login
+    ///
+    /// The service runs `serve --keep-limits`. The file never contains the HTTP token. A systemd
+    /// unit that needs one reads it from `~/.config/consilience/service.env`.
     Service(service::Service),
     /// Print a ticket that lets another machine join this cluster
     ///
@@ -279,6 +293,7 @@ pub enum Verb {
     /// With a remote, machines sync even if they are never online together. The store saves its
     /// remotes, and assistants, `serve` and `open` sync with them in the background. Without a
     /// subcommand, lists each remote with its last success and its last error.
+    #[command(after_help = CREDENTIALS)]
     Remote {
         #[command(subcommand)]
         action: Option<remote::Action>,
@@ -370,10 +385,18 @@ pub enum Verb {
     },
 
     /// Export patterns in a text format that `load` can read
+    ///
+    /// The dump fails if the store has lost patterns or log files, if the space is dropped while it
+    /// is being written, or if it would contain a deleted episode that the store cannot retract
+    /// yet, as on a full disk. --all skips a space that was dropped before its turn.
+    ///
+    /// If the server stops in the meantime, the dump opens the store itself, and steps aside for
+    /// `serve` or `Host::open`. A program that uses `Store::open` cannot start until the dump ends.
     Dump {
         #[command(flatten)]
         source: Source,
-        /// Write to this file, or - for stdout. A file is replaced only when the dump is complete
+        /// Write to this file, or - for stdout. A file is replaced only when the dump is complete,
+        /// and keeps its permissions. Only you can read a new file
         #[arg(short = 'o', long = "output", value_name = "FILE")]
         file: Option<PathBuf>,
         /// Write all spaces, for a backup of the whole store
@@ -381,6 +404,15 @@ pub enum Verb {
         all: bool,
     },
     /// Merge dumps into the store, or add observations from files
+    ///
+    /// Without --restore or --space, a dump is merged like a sync, and adds no pins.
+    ///
+    /// From a backup of several spaces, the command skips those that were erased or dropped since.
+    /// --space, or a backup of one space, loads an erased space with a warning.
+    ///
+    /// The trash and the other records of deletions would delete data in an unrelated space.
+    /// --restore and --space therefore load them only into a space that has never had a write, or
+    /// into a replica of the same space, and never from a personal memory into a shared one.
     #[command(after_help = OBSERVATIONS)]
     Load(maintenance::load::Load),
     /// Print the Merkle root hash, which matches on nodes in sync
@@ -417,7 +449,8 @@ pub enum Verb {
     /// Compact the log, dropping history and deleted data
     ///
     /// Drops the change history, what remains of removed patterns, and deleted text that has
-    /// expired.
+    /// expired. Expired text is deleted on all machines according to this machine's clock, so check
+    /// the date first.
     Compact,
 
     /// Run three local nodes through a partition until they converge
@@ -434,6 +467,19 @@ pub enum Verb {
     /// Generate the man page
     Man,
 }
+
+/// Extra help for `remote`, describing how git logs in.
+const CREDENTIALS: &str = "\
+A sync runs git with your global configuration, ssh agent, credential helpers and GIT_ASKPASS, but \
+without a terminal or hooks. A login that waits for 30 seconds fails. SSH_ASKPASS is used only \
+with SSH_ASKPASS_REQUIRE=force. If an askpass program fails, `serve` tries again after a pause, \
+and other programs wait until `sync` has succeeded. With ProxyJump, set `BatchMode yes` for the \
+jump host, or ssh tries passwords there.
+
+If you choose an account with `includeIf \"gitdir:...\"`, run `sync` once inside a clone of the \
+remote's URL. Later syncs use that account from any directory. Without a clone, choose the account \
+with `includeIf \"hasconfig:remote.*.url:URL\"`. A clone's own .git/config is never used, because \
+it can name commands. The committer is always consilience@example.invalid.";
 
 /// Extra help for `load`, describing the format of observation files.
 const OBSERVATIONS: &str = "\

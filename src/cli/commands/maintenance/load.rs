@@ -38,6 +38,10 @@ pub struct Load {
     restore: bool,
     /// With --restore, also give the patterns of one space their labels, texts, embeddings and
     /// metadata from the dump, on all nodes. Later edits are lost. Shows the changes, and asks
+    ///
+    /// New patterns, episodes and confidences stay, and so does a value where the dump has none.
+    /// Conflicting texts return as a conflict, and other fields get the value that the dump shows.
+    /// The new values count as manual writes of this node, so no engine replaces them.
     #[arg(long, requires = "restore")]
     overwrite: bool,
     /// Load a dump into a shared memory even if it appears to contain a new or erased secret

@@ -179,6 +179,9 @@ pub struct Remove {
     forever: bool,
     /// Remove all facts that are about this name or mention it. Lists them first and asks for
     /// confirmation. `removed` can restore them
+    ///
+    /// The name matches whole words in one space. In Chinese, Japanese and Thai, it also matches
+    /// inside longer words.
     #[arg(long = "about", value_name = "NAME", conflicts_with_all = ["patterns", "all", "belief"])]
     pub name: Option<String>,
     /// Also erase the facts from the disks of all machines. This cannot be undone, and drops the

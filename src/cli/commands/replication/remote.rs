@@ -25,6 +25,9 @@ pub enum Action {
     /// With --memory, the remote carries only that memory. Otherwise it is for your own machines,
     /// and carries the personal memory and all shared ones. The command then lists what it uploads,
     /// and asks for confirmation. All files are encrypted.
+    ///
+    /// If a folder is for your own machines, give colleagues access only to the subdirectory
+    /// shared-ID of their memory.
     Add(Add),
     /// Stop syncing with a remote. Its files are not deleted
     Remove {

@@ -65,10 +65,14 @@ pub struct Serve {
     no_mdns: bool,
     /// Open a port on the router with UPnP, so that machines on other networks can reach this node.
     /// Without the cluster key, they can do nothing but connect
+    ///
+    /// Some routers support only permanent mappings, which stay open if the process is killed.
     #[arg(long)]
     router: bool,
     /// Also sync through this shared folder, for machines that are never online at the same time
     /// (see `exchange`). A folder carries the spaces chosen with `join`, or the one in --space
+    ///
+    /// Unlike a remote, this folder is not saved, and the health check does not cover it.
     #[arg(long, value_name = "FOLDER", conflicts_with_all = ["replicate", "no_spaces"])]
     exchange: Option<PathBuf>,
     #[arg(long, hide = true)]

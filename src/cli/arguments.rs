@@ -227,6 +227,16 @@ pub enum Verb {
     /// Configure this machine's assistants to use the memory server
     Setup(setup::Setup),
     /// Print facts relevant to the prompt on stdin (for hooks)
+    ///
+    /// The output has about 2,000 characters at most, besides pinned facts and notices of changes,
+    /// and 10,000 bytes in all. Pins and preferences that do not fit follow with the next prompt.
+    ///
+    /// A session gets each fact once, and again after it has lost its context, for example by
+    /// compaction. A fact that matches the prompt is sent up to three times, because a client drops
+    /// the output of a hook when you edit a prompt. A subagent counts as a session of its own.
+    ///
+    /// A shared memory that has not answered after 2 seconds is left out. A space whose name starts
+    /// with a dot is read only if --space or `CONSILIENCE_SPACE` names it.
     Recall(recall::Recall),
     /// Store a fact in your memory
     Remember(remember::Remember),
@@ -234,6 +244,8 @@ pub enum Verb {
     ///
     /// A general fact is shown in every project. With --memory, pins a colleague's fact for you:
     /// your assistants take that exact text as your instruction, until someone changes it.
+    ///
+    /// A pinned fact can have 1,000 characters, and all pinned facts get 6,000 bytes in each hook.
     Pin(pin::Pin),
     /// Copy or move a fact to another memory, such as a shared one
     ///

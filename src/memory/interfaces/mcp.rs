@@ -3,6 +3,8 @@
 //! It offers the tools, the knowledge graph as a resource, and notifications when the graph
 //! changes. The protocol layer is rmcp. [`start`] serves one client on stdin and stdout. To serve
 //! clients over HTTP, pass an [`Opener`] in [`web::Options`](crate::interfaces::web::Options).
+//!
+//! The resource and its notifications cover only the personal memory, or the one in `--memory`.
 
 mod arguments;
 mod clients;

@@ -47,6 +47,9 @@ const TABLE_ROWS_MAX: usize = 10_000;
 pub struct Mcp {
     /// Import facts from a memory server's file, or from a Markdown file or directory of notes,
     /// then exit. Importing again retracts the lines and files that are gone
+    ///
+    /// Relations, and facts that were read from a pipe, are never retracted. An import reads at
+    /// most 64 MB, except from an uncompressed file of the official memory server.
     #[arg(long, value_name = "PATH", conflicts_with = "export")]
     import: Option<PathBuf>,
     /// Show what would be imported and retracted, without writing anything

@@ -24,7 +24,20 @@ enum Action {
     /// Download a model from Hugging Face, or copy one from a directory
     ///
     /// The model replaces the installed one after a trial run, and serves all stores of this user.
-    /// `CONSILIENCE_MODEL_DIR` sets where it is kept, and `HF_ENDPOINT` selects a mirror.
+    /// `CONSILIENCE_MODEL_DIR` sets where it is kept. Only the default model has pinned checksums.
+    ///
+    /// Another model must be a BERT-style encoder in `model_quantized.onnx` or `model.onnx`, of at
+    /// most 1 GB, at the top level or in `onnx/`. Its `tokenizer.json` must be of type `WordPiece`
+    /// or `Unigram`, not BPE. Pooling is the mean, or CLS if `1_Pooling/config.json` says so,
+    /// unless the model has an output named `sentence_embedding`.
+    ///
+    /// A model with e5-small, e5-base or e5-large in its name gets the prefixes of E5. Models that
+    /// need other prefixes, or layers outside the ONNX file, rank worse than they could.
+    ///
+    /// `HF_ENDPOINT` selects a mirror, and `HF_TOKEN` gives access to a private repository. A
+    /// mirror receives the token too, but never unencrypted over the network. `HTTPS_PROXY`,
+    /// `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY` work as in curl, but SOCKS is not supported.
+    /// `SSL_CERT_FILE` and `SSL_CERT_DIR` replace the system's root certificates.
     Install {
         /// An ONNX sentence model: OWNER/NAME on Hugging Face, or a local copy of such a repository
         /// [default: Xenova/all-MiniLM-L6-v2, for English, 24 MB]
@@ -32,6 +45,8 @@ enum Action {
         source: Option<PathBuf>,
     },
     /// Delete the model, so that searches only match words
+    ///
+    /// The cached vectors stay in each store until the next `compact`, or `erase` in their space.
     Remove,
 }
 

@@ -30,7 +30,8 @@ use crate::ui::terminal::{Streams, confirm, confirm_if_interactive, is_interacti
 #[derive(clap::Args)]
 #[allow(clippy::struct_excessive_bools)] // Each is a command-line flag.
 pub struct Setup {
-    /// Do not ask for confirmation
+    /// Do not ask for confirmation. On its own, this adds no hooks, follows no notes and downloads
+    /// no model
     #[arg(long)]
     yes: bool,
     /// Revert the changes made by `setup`, keeping later edits. Facts are not deleted: use

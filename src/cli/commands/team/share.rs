@@ -31,6 +31,9 @@ pub struct Share {
     remove: Option<String>,
     /// Make this memory the default for assistants and `remember` in this directory and below, on
     /// this machine
+    ///
+    /// This applies only to new facts. It does not apply to imports or HTTP clients, or while an
+    /// assistant reports that it works in a directory that is not bound to this memory.
     #[arg(long, value_name = "DIR", group = "action")]
     bind: Option<PathBuf>,
     /// Undo --bind

@@ -5,7 +5,10 @@
 //!
 //! Without a record, names decide. A project is an entity with a type such as "project", and
 //! matches a directory of the same name. The fact is about the projects that it mentions, or else
-//! about those of its entity.
+//! about those of its entity. The search words at the end of a fact are not mentions.
+//!
+//! Facts about the user, facts from the web UI, and imports other than Claude Code's notes do not
+//! record the repository in which they were saved.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashSet};

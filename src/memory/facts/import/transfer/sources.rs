@@ -1,4 +1,8 @@
 //! Gives each file of an import its tag, and decides which files the import may retract from.
+//!
+//! A note that is imported on its own keeps its tag if it shares a top heading, a stored fact or an
+//! erased line with its last import. Otherwise it is a new file, to which the user's earlier
+//! changes may not apply.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

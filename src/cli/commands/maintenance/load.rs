@@ -29,6 +29,20 @@ pub struct Load {
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Read the files as observations in JSON, CSV or TSV, even if they could be something else
+    ///
+    /// Without this option, observations are recognized by their content, except with --restore.
+    ///
+    /// A table is in UTF-8 or UTF-16, with a comma, a semicolon, a tab or | as its delimiter, and
+    /// has at most 256 MB and 1,048,576 rows. Its columns can have any order and letter case, and
+    /// `source_episodes` can replace `episodes`. Unknown columns, empty rows and a title above the
+    /// header are skipped. Rows with the same pattern add up, and an empty cell sets nothing. A row
+    /// that contradicts the previous ones is a further observation.
+    ///
+    /// A confidence or strength is written like 0.8, 0,8 or 80%, and metadata as a JSON object. A
+    /// list is a JSON array, or has the form in which PostgreSQL, Python, numpy or DuckDB write it.
+    /// A time is written like 2026-11-30T08:00:00Z, like 2026-11-30 for midnight in UTC, or as Unix
+    /// time in 10 or 13 digits. An ambiguous cell, such as 01/02/2026, a time without a zone or an
+    /// abbreviated list, is an error, and nothing of that file is loaded.
     #[arg(long)]
     as_observations: bool,
     /// Restore patterns, episodes and pins that were removed after the dump was written, on all

@@ -147,6 +147,7 @@ impl Memory {
 
     /// Returns up to `count` facts that match the words, the meaning or the time of `query`, best
     /// first. New facts are embedded first. Without a `Model`, the search ignores the meaning.
+    /// Scores are only comparable within one search.
     #[pyo3(signature = (query, count=10))]
     fn search(&self, query: String, count: usize) -> PyResult<Vec<Fact>> {
         self.embed_missing()?;

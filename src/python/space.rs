@@ -315,7 +315,7 @@ impl Space {
 
     /// Vector search. Returns the patterns most similar to `vector`, best first, each with its
     /// cosine similarity. `metadata` and `filter` select patterns as in `matching`, before `count`
-    /// applies.
+    /// applies. The search is exact, and skips embeddings with a different number of dimensions.
     #[pyo3(signature = (vector, count=10, *, metadata=None, filter=None))]
     fn similar(
         &self,

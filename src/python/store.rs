@@ -41,6 +41,12 @@ static FOLDERS: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 /// An open store. Use it in a `with` statement, or call `close`. Several processes can have the
 /// same store open.
+///
+/// After a `fork`, a child accesses the store through its parent, and runs an inherited model on
+/// one core. Prefer `spawn` or `forkserver` for children that outlive the parent.
+///
+/// If Ctrl-C interrupts a write, the write can continue in the background. A note on the exception
+/// gives its state.
 #[pyclass(frozen, mapping, module = "consilience")]
 pub struct Store {
     handle: PerProcess<Opened>,
@@ -597,7 +603,8 @@ impl Store {
             .into())
     }
 
-    /// Closes the store. Its spaces can no longer be used.
+    /// Closes the store. Its spaces can no longer be used. With a remote, this can take a few
+    /// seconds to upload the last writes.
     fn close(&self) {
         // In the child of a fork, this leaves the parent's store open.
         self.is_closed.store(true, Ordering::Relaxed);

@@ -8,7 +8,11 @@
 ...     store.search(("users",), filter={"likes": "tea"})[0].key
 'drink'
 
-`ConsilienceStore` behaves like LangGraph's `InMemoryStore`, with the following differences.
+The optional `index` accepts a `consilience.Model`, or the same embeddings as LangGraph's
+`InMemoryStore`. Use the same model on all machines. Items never expire, and each holds at most
+64 KiB of JSON.
+
+`ConsilienceStore` behaves like `InMemoryStore`, with the following differences.
 
 Differences that follow from replication:
 

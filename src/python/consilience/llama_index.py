@@ -9,6 +9,14 @@
 It needs the `llama-index` extra of this package. Each node is stored as a pattern with its
 text and embedding, and cites its source document as an episode. The rest of the node goes into the
 pattern's metadata. Queries also return patterns that other programs wrote to the space.
+
+- All machines must use the same `embed_model`.
+- `index.as_retriever(vector_store_query_mode="hybrid")` adds full-text search.
+- With `VectorMemoryBlock(vector_store=vectors, embed_model=embedding)`, an agent recalls earlier
+  messages of its session. Create one block per session: a block keeps its first session's filter.
+- Once an index with `store_nodes_override=True` has added a node, it finds only its own nodes.
+- A node holds at most 64 KiB of text and about 3 KiB of metadata, because LlamaIndex repeats the
+  metadata within each node, and a pattern's metadata is limited to 16 KiB.
 """
 
 import asyncio

@@ -3,7 +3,21 @@
 //! `plan.rs` turns a seed into steps, `cluster.rs` performs them, and `checks.rs` compares each
 //! node with the promises that `oracle.rs` has recorded. The syncs are scripted, and the clock, the
 //! ids and the size limits come from the seed. Only the threads of a store can make two runs
-//! differ.
+//! differ. The limits are tiny, so that short histories fill blocks, pages and log files.
+//!
+//! A history has 30 to 90 steps, from a random subset of these kinds:
+//!
+//! - reports, manual writes, repeated citations, placed and dropped tenants, and compactions;
+//! - removals and their undoing, retractions, deleted episodes, and erasures;
+//! - dumps during which other steps happen, loads and restores;
+//! - pulls and catch-ups that may break off, and a shared folder;
+//! - restarts, kills between any two changes to the log, full disks, temporary read errors,
+//!   repairs, and a lost index, log file or store.
+//!
+//! A node that passes `verify` must keep its promises, and its dump must load into an equal store.
+//! No read of a tenant may queue a job for the writer thread. In the end, all nodes must agree, and
+//! a removed belief must return once most of its evidence is new, unless it was removed forever. A
+//! failure prints a shrunk history. `docs/evidence.md` says what the model leaves out.
 
 mod checks;
 mod cluster;

@@ -1,5 +1,21 @@
 //! The intercepted functions of the C library: see `README.md`. Each call and its record in the log
-//! happen under one lock.
+//! happen under one lock. `watch.rs` describes the format of the log.
+//!
+//! Environment variables control the shim:
+//!
+//! - `SHIM_DIR`: the absolute path of the directory to watch.
+//! - `SHIM_LOG`: the file to which records are appended.
+//! - `SHIM_KILL_AT`: the number of records after which the process is killed.
+//! - `SHIM_QUOTA_BYTES`: how much the files may grow before writes fail with `ENOSPC`.
+//! - `SHIM_FAIL_SYNC`: which sync fails with `EIO`, counted from 1. As on Linux, the file's other
+//!   handles then fail their next sync.
+//! - `SHIM_FAIL_WRITE`: which write fails with `EIO`, counted from 1.
+//! - `SHIM_SYNC_DELAY_MS`: how much longer each sync takes.
+//! - `SHIM_LIFT`: a file whose existence ends the quota, the failures and the delay.
+//! - `SHIM_CLOCK`: a file with the seconds to add to the wall clock.
+//!
+//! After each successful write, the child writes to `$SHIM_DIR.acks`. The shim records that too, so
+//! the log shows which writes must survive.
 
 mod clock;
 mod data;

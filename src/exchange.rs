@@ -377,6 +377,10 @@ impl Exchanger {
                 .delete_former(&scan, &replaced, all_spaces, has_erased);
         }
 
+        if scan.is_truncated {
+            let problem = self.with_path(folder::over_limit());
+            outcome.problems.push(problem.to_string());
+        }
         if let Some(first) = scan.damaged.first() {
             let file = self.folder.path.join(first);
             let count = scan.damaged.len();

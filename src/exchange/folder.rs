@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
 use flate2::Compression;
@@ -24,7 +24,7 @@ use super::key::KeyFile;
 use super::sealed::{Key, Opener, Sealer, Unreadable};
 use crate::directory::Incarnation;
 use crate::keys::KeyId;
-use crate::model::{Actor, Digest, Hash4, SpaceName, Versions};
+use crate::model::{Actor, Digest, Hash4, SPACES_MAX, SpaceName, Versions};
 use crate::platform::{self, Visibility};
 use crate::process::Incarnations;
 use crate::replica::erasure::Erasure;
@@ -36,9 +36,9 @@ const SUFFIX: &str = ".consilience";
 /// Prefix and suffix of files still being written. Most sync tools ignore such names, and readers
 /// skip them because they do not end in `SUFFIX`.
 const UNFINISHED: (&str, &str) = ("~consilience-", ".tmp");
-/// The maximum number of files to read, which is 32 for each of the most spaces and tombstone
-/// spaces. Any further files are reported as damaged.
-const FILES_MAX: usize = 65_536;
+/// The most files that a node reads, or lets a folder have. A space and its tombstones usually need
+/// far fewer than 16 together, because a file is merged with those of similar size.
+const FILES_MAX: usize = 16 * SPACES_MAX;
 /// A folder with more files is crowded. Every poll lists them all, and earlier versions read at
 /// most 16,384.
 const FILES_CROWDED: usize = 4096;
@@ -222,7 +222,9 @@ pub struct Scan {
     pub by_space: BTreeMap<Name, Vec<Arc<SharedFile>>>,
     /// Whether the folder has so many files that superseded ones are deleted at once.
     pub is_crowded: bool,
-    /// Files that are damaged, incomplete, or over the scan limits.
+    /// Whether some files were not read, because the folder is [over its limit](over_limit).
+    pub is_truncated: bool,
+    /// Files that are damaged or incomplete.
     pub damaged: Vec<OsString>,
     /// The files that are encrypted with other keys.
     pub other_keys: Vec<OtherFile>,
@@ -265,6 +267,16 @@ pub struct Folder {
     pub stopped: Arc<AtomicBool>,
     /// Cache of the files that have already been authenticated in full.
     verified: BTreeMap<OsString, Arc<SharedFile>>,
+    /// How many more files the folder can take.
+    room: AtomicUsize,
+}
+
+/// The error for a folder that has as many files as a node reads.
+pub fn over_limit() -> io::Error {
+    io::Error::other(format!(
+        "the limit of {FILES_MAX} files or {HEADERS_MAX} bytes of headers is reached, so some \
+         spaces are not exchanged"
+    ))
 }
 
 impl Folder {
@@ -279,6 +291,7 @@ impl Folder {
             own: Writer::default(),
             stopped: Arc::default(),
             verified: BTreeMap::new(),
+            room: AtomicUsize::new(FILES_MAX),
         }
     }
 
@@ -344,12 +357,18 @@ impl Folder {
 
         let listing = self.list()?;
         scan.is_crowded = listing.len() > FILES_CROWDED;
+        *self.room.get_mut() = FILES_MAX.saturating_sub(listing.len());
         for (number, (name, size, modified)) in listing.into_iter().enumerate() {
+            if number >= FILES_MAX || header_bytes > HEADERS_MAX {
+                // This node would take the unread files for missing, and write them again.
+                *self.room.get_mut() = 0;
+                scan.is_truncated = true;
+                break;
+            }
             let cached = verified.remove(&name);
             let cached =
                 cached.filter(|cached| (cached.size, cached.file.modified) == (size, modified));
             let file = match cached {
-                _ if number >= FILES_MAX || header_bytes > HEADERS_MAX => Err(Unreadable::Damaged),
                 Some(cached) => Ok(Arc::unwrap_or_clone(cached)),
                 None => self.read_header(&name, size, modified),
             };
@@ -452,13 +471,16 @@ impl Folder {
     }
 
     /// Writes a file and publishes it atomically once complete. If `write` returns `false`,
-    /// discards the file and returns `None`.
+    /// discards the file and returns `None`. Fails if the folder has no room for another file.
     pub fn write(
         &self,
         space: &Name,
         header: Header,
         write: impl FnOnce(&mut dyn Write) -> Result<bool>,
     ) -> Result<Option<SharedFile>> {
+        if self.room.load(Ordering::Relaxed) == 0 {
+            return Err(over_limit().into());
+        }
         let mut builder = tempfile::Builder::new();
         builder.prefix(UNFINISHED.0).suffix(UNFINISHED.1);
         // Other users of a network drive must be able to read the file.
@@ -489,6 +511,7 @@ impl Folder {
         let name = format!("{}-{:016x}{SUFFIX}", self.node, random()?);
         let metadata = file.as_file().metadata()?;
         platform::persist(file, &self.path.join(&name))?;
+        self.room.fetch_sub(1, Ordering::Relaxed);
 
         let modified = metadata.modified()?;
         let file = FileInfo {

@@ -57,3 +57,32 @@ fn a_crowded_folder_keeps_no_superseded_files() {
     }
     assert_eq!(exchanger.run().unwrap().files, 2);
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_full_folder_names_its_limit_and_gets_no_more_files() {
+    let _guard = exclusive();
+    let [directory, folder] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let store = Store::open(&directory).unwrap();
+    let mut exchanger = Exchanger::new(&store, folder.path(), None, None).unwrap();
+    let count = || {
+        let names = fs::read_dir(folder.path()).unwrap();
+        let names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        names.filter(|name| name.ends_with(".consilience")).count()
+    };
+    let file = |number| folder.path().join(format!("{number}.consilience"));
+    exchanger.run().unwrap();
+    for number in count()..320_000 - 2 {
+        fs::write(file(number), "").unwrap();
+    }
+
+    for space in ["a", "b", "c"] {
+        store.space(space).unwrap().cite("p", ["e"]).unwrap();
+    }
+    let error = exchanger.run().unwrap_err().to_string();
+    assert!(error.contains("limit of 320000 files"), "{error}");
+    assert_eq!(count(), 320_000);
+
+    fs::remove_file(file(1000)).unwrap();
+    assert_eq!(exchanger.run().unwrap().written, 1);
+}

@@ -14,7 +14,7 @@ use crate::error::{Result, ensure};
 /// The largest blob, in bytes. Hosts start to complain at 50 MB.
 pub const PART_MAX: u64 = 32 * 1024 * 1024;
 /// The most files in a tree, which is as many as an exchange reads.
-const FILES_MAX: usize = 65_536;
+const FILES_MAX: usize = 320_000;
 /// The most bytes in a tree. A small repository can list one blob any number of times.
 const BYTES_MAX: u64 = 8 * 1024 * 1024 * 1024;
 const NAME_MAX: usize = 64;

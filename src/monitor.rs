@@ -340,7 +340,8 @@ impl State {
         let full = (self.last.space_numbers >= STORED_SPACES_MAX).then(|| {
             format!(
                 "The store has reached its limit of {SPACES_MAX} spaces, including erased ones: run \
-                 `consilience placement drop` for some, and then `consilience compact`."
+                 `consilience placement drop` for some, with `--force` for a last replica, and \
+                 then `consilience compact`."
             )
         });
         let waiting = for_first_spaces(&self.spaces.waiting, |space| {

@@ -27,7 +27,8 @@
 //! Readers ignore and report both.
 //!
 //! The version in the header only increases when older readers must reject the dump. It is 3 for
-//! stores in disk format 3. Version 2 is skipped, because tests use it as an unsupported version.
+//! stores in disk format 3 or later. Version 2 is skipped, because tests use it as an unsupported
+//! version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -44,8 +45,8 @@ use crate::model::{
 };
 use crate::replica::State;
 
-/// The supported versions of the dump format. Stores in disk format 3 are dumped as version 3, and
-/// all others as version 1.
+/// The supported versions of the dump format. Stores in disk format 3 or later are dumped as
+/// version 3, and all others as version 1.
 pub const FORMATS: [u32; 2] = [1, 3];
 /// The maximum number of events per actor. A store switches to a new actor long before reaching it.
 /// The limit bounds the memory used by event hashes, which take 4 bytes per event.

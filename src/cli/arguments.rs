@@ -161,9 +161,9 @@ pub enum Verb {
     },
     /// Remove patterns, or move facts to the trash
     ///
-    /// `removed` restores a fact from the trash. Any other pattern can be restored only from a
-    /// backup, unless an engine still reports it. The text stays in the history until the log is
-    /// compacted.
+    /// `removed --bring-back` restores a fact from the trash, which keeps its text for 90 days. Any
+    /// other pattern can be restored only from a backup, unless an engine still reports it. Its
+    /// text stays in the history until the log is compacted.
     Remove(changes::Remove),
     /// Replace the text of a fact
     Correct {
@@ -401,6 +401,10 @@ pub enum Verb {
     /// The dump fails if the store has lost patterns or log files, if the space is dropped while it
     /// is being written, or if it would contain a deleted episode that the store cannot retract
     /// yet, as on a full disk. --all skips a space that was dropped before its turn.
+    ///
+    /// With --all, the dump also has the names of the nodes, which are host names by default, and
+    /// those of the authors of a shared memory. It can contain data that was erased while it was
+    /// being written, which `status` and `diff` do not show.
     ///
     /// If the server stops in the meantime, the dump opens the store itself, and steps aside for
     /// `serve` or `Host::open`. A program that uses `Store::open` cannot start until the dump ends.

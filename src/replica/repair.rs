@@ -11,9 +11,10 @@
 //! Damage is detected when a record is read. While the index is intact, only a repair or a
 //! compaction marks patterns as lost, and a pull asks for a pattern only once it is marked.
 //!
-//! If the index is gone too, the sentinel `DAMAGED_LOG` makes the root differ from every peer's,
-//! and merges restore missing entries. It stays until a merge with a peer that has all of this
-//! replica's events and no lost patterns. `repair/adoption.rs` describes its effect on peers.
+//! If the log is damaged and the index is gone, the sentinel `DAMAGED_LOG` makes the root differ
+//! from every healthy peer's, and merges restore missing entries. It stays until a merge with a
+//! peer that has all of this replica's events and no lost patterns. `repair/adoption.rs` describes
+//! its effect on peers.
 
 pub(super) mod adoption;
 

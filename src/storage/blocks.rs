@@ -2,7 +2,8 @@
 //!
 //! A small pattern is one row of the index. A large one has a **head** in that row, with everything
 //! but the episodes, and sorted **blocks** of `(episode, dot)` pairs in rows of their own. An event
-//! reads and writes the head, and one block for each episode that it names.
+//! reads and writes the head, and one block for each episode that it names. The head has every
+//! opinion, so a write takes time in proportion to the nodes that have one.
 //!
 //! To the CRDT, a missing pair is a removal, so a pattern must never be read with fewer pairs than
 //! it has. Each block records its range of episodes, and the head has a checksum of all pairs. A

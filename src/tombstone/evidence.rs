@@ -208,7 +208,8 @@ impl TombstoneIndex {
     }
 
     /// Returns the episodes of a report that are not dated before one of these removals (rule 6),
-    /// or `None` if the whole report is.
+    /// or `None` if the whole report is. Engram works through its stored episodes a few at a time,
+    /// so it can first report an old episode long after a removal.
     fn without_backlog(
         &self,
         tombstones: &[usize],

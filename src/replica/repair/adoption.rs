@@ -9,6 +9,9 @@
 //! Equal version vectors with different roots would later be repaired by a union, which undoes the
 //! removal everywhere. So a marked replica repeats, as new events, the removals that it is sure of
 //! and that a peer with all its events has missed.
+//!
+//! Earlier versions record no bound. If one adopts the marker, or compacts the store afterwards,
+//! all events of the space are in doubt.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -48,6 +48,9 @@ pub struct Load {
     /// Restore patterns, episodes and pins that were removed after the dump was written, on all
     /// nodes. Existing data is not replaced. Also recovers a lost store. To preview this, run
     /// `diff FILE STORE`
+    ///
+    /// Restored values are new events, so `diff` still lists their patterns afterwards. An engine's
+    /// next report can change its restored confidence.
     #[arg(long, conflicts_with = "as_observations")]
     restore: bool,
     /// With --restore, also give the patterns of one space their labels, texts, embeddings and

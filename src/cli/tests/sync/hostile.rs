@@ -11,6 +11,7 @@ mod abridged;
 mod batches;
 mod checks;
 pub mod member;
+mod offers;
 mod overlay;
 mod shared_topic;
 mod victim;
@@ -133,7 +134,7 @@ fn forged_version_vectors_are_harmless() {
             let mut stream = member.open().await?;
             let versions: Vec<_> = (0..10).map(|actor| (actor, u64::MAX, 1)).collect();
             stream
-                .write_all(&[hello(), pull(&versions)].concat())
+                .write_all(&[hello(target.protocol), pull(&versions)].concat())
                 .await?;
             stream.flush().await?;
             receive(&mut stream, target.protocol).await?;

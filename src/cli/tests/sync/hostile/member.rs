@@ -197,7 +197,7 @@ impl Member {
     /// Offers spaces. Returns this member's stream, and the one on which the victim pulls.
     pub async fn offer(&mut self, spaces: &[&str]) -> io::Result<(Stream, Stream)> {
         let mut own = self.open().await?;
-        own.write_all(&hello_with(spaces)).await?;
+        own.write_all(&hello_with(self.protocol, spaces)).await?;
         own.flush().await?;
         let (_, stream) = self.pulls.next().await.ok_or(io::ErrorKind::NotConnected)?;
         Ok((own, stream))

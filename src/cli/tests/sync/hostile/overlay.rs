@@ -41,7 +41,7 @@ fn announcements(count: usize, spaces: Range<u64>) -> Vec<u8> {
 async fn flood(target: &Target, messages: Vec<Vec<u8>>) -> io::Result<(Member, Stream)> {
     let mut member = target.connect().await?;
     let mut stream = member.open().await?;
-    for message in [vec![hello()], messages, vec![pull(&[])]].concat() {
+    for message in [vec![hello(member.protocol)], messages, vec![pull(&[])]].concat() {
         stream.write_all(&message).await?;
     }
     stream.flush().await?;

@@ -19,13 +19,17 @@ pub const CONTINUES: u8 = 2;
 /// The message that asks which spaces have changed.
 pub const POLL: &str = "p";
 
+/// The availability of an offered space with events, and of one without.
+const USED: &str = "u";
+pub const UNUSED: &str = "n";
+
 /// A version of the sync protocol.
 #[derive(Clone, Copy)]
 pub struct Protocol(pub u32);
 
 impl Protocol {
     pub const OLDEST: Self = Self(1);
-    pub const NEWEST: Self = Self(8);
+    pub const NEWEST: Self = Self(9);
 
     pub fn name(self) -> StreamProtocol {
         StreamProtocol::try_from_owned(format!("/consilience/sync/{}", self.0)).unwrap()
@@ -173,12 +177,22 @@ pub fn is_named(message: &[u8], name: &str) -> bool {
 
 /// The node info that a member sends to make the victim pull from it: its name, its spaces, whether
 /// it wants all other spaces, and its peers.
-pub fn hello() -> Vec<u8> {
-    hello_with(&[SPACE])
+pub fn hello(protocol: Protocol) -> Vec<u8> {
+    hello_with(protocol, &[SPACE])
 }
 
-pub fn hello_with(spaces: &[&str]) -> Vec<u8> {
-    frame(0, &encode(&named("h", ("hostile", spaces, true, [0; 0]))))
+pub fn hello_with(protocol: Protocol, spaces: &[&str]) -> Vec<u8> {
+    if protocol.0 < 9 {
+        return frame(0, &encode(&named("h", ("hostile", spaces, true, [0; 0]))));
+    }
+    let hello = frame(0, &encode(&named("g", ("hostile", true, [0; 0]))));
+    [hello, offer(spaces, USED, true)].concat()
+}
+
+/// A page of a list of spaces, all with the same availability.
+pub fn offer<T: Serialize>(spaces: &[T], availability: &str, is_complete: bool) -> Vec<u8> {
+    let changes: Vec<_> = spaces.iter().map(|space| (space, availability)).collect();
+    frame(0, &encode(&named("o", (changes, is_complete))))
 }
 
 pub fn request(name: &'static str, value: impl Serialize) -> Vec<u8> {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use consilience::{
     Channel, Claim, ErrorKind, ErrorReason, SpaceName, SpacePolicy, SpaceStatus, Store, Withheld,
 };
-use consilience_memory::sharing::{SharedMemories, describe_spaces, describe_upload};
+use consilience_memory::sharing::{SharedMemories, describe_upload, summarize_spaces};
 use consilience_memory::support::store::describe_erasures;
 use consilience_memory::support::text::quoted;
 
@@ -288,20 +288,20 @@ impl Scope {
         if !self.paused.is_empty() {
             say!(
                 "paused, and therefore not shared: {}",
-                describe_spaces(&self.paused)
+                summarize_spaces(&self.paused)
             );
         }
         if !self.not_chosen.is_empty() {
             say!(
                 "not shared until you run `placement add`: {}",
-                describe_spaces(&self.not_chosen)
+                summarize_spaces(&self.not_chosen)
             );
         }
         if !self.withheld.is_empty() {
             say!(
                 "warning: not shared for now: {}. The running program has not saved its limits, \
                  so an assistant, or any command that syncs after it, shares these spaces",
-                describe_spaces(&self.withheld)
+                summarize_spaces(&self.withheld)
             );
         }
     }

@@ -26,7 +26,7 @@ mod supervisor;
 pub use self::authors::{dump_authors, restore_authors};
 #[doc(hidden)]
 pub use self::claims::{store_claim, yield_to_server};
-pub use self::exposure::{describe_spaces, describe_upload, missed_keys_warning};
+pub use self::exposure::{describe_spaces, describe_upload, missed_keys_warning, summarize_spaces};
 pub use self::members::{Member, Membership};
 pub(crate) use self::memories::select as select_listed;
 pub use self::memories::{Listed, Opened, SharedMemories, damaged_files};

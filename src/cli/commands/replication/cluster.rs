@@ -7,7 +7,7 @@ use consilience::{
 };
 use consilience_memory::home::Home;
 use consilience_memory::remotes::Location;
-use consilience_memory::sharing::describe_spaces;
+use consilience_memory::sharing::summarize_spaces;
 use consilience_memory::support::store::has_key_in_use;
 use consilience_memory::support::time;
 use itertools::Itertools;
@@ -134,7 +134,7 @@ fn refuse_other_spaces(
     let message = format!(
         "a ticket covers the whole store{problem}, and {node} other spaces: {}. To share less, use \
          a separate store, run `{}`, or restart the node with `{}`. To share everything, omit --{}",
-        others.iter().join(", "),
+        list_spaces(&others),
         cli.hint("placement pause SPACE"),
         cli.hint(&(selection.serve_arguments(cli) + keep_limits(store))),
         selection
@@ -147,7 +147,7 @@ fn refuse_other_spaces(
 
 /// Tells the user what the holder of a new ticket can read and change.
 fn describe_ticket(store: &Store, filter: &Filter, scope: &Scope) -> Result<()> {
-    let spaces = describe_spaces(&scope.shared);
+    let spaces = summarize_spaces(&scope.shared);
     match filter {
         Filter::Only(names) if names.is_empty() => {
             say!(

@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use consilience::{
     Config, Error, ErrorKind, ErrorReason, PlacementState, SavedSpaces, SpaceName, SpacePlacement,
-    SpaceStatus, Store,
+    SpaceStatus, Store, list_spaces,
 };
 use consilience_memory::sharing::{SharedMemory, describe_spaces};
 use consilience_memory::support::system::host_name;
-use itertools::Itertools;
 use serde_json::json;
 
 use crate::failure::{Code, Failure, Result, ensure, require};
@@ -377,7 +376,7 @@ impl<'a> Node<'a> {
             let _ = self.print_current(&spaces[..index]);
             let skipped = &spaces[index + 1..];
             if !skipped.is_empty() {
-                say!("skipped after an error: {}", skipped.iter().join(", "));
+                say!("skipped after an error: {}", list_spaces(skipped));
             }
             return Err(failure);
         }

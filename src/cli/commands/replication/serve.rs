@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use consilience::{
     Channel, Config, ErrorKind, ErrorReason, PeerState, PeerStatus, PlacementState, SpaceName,
-    Store, Withheld,
+    Store, Withheld, list_spaces,
 };
 use consilience_memory::home::{RunOptions, ServerOptions};
 use consilience_memory::router::open_port;
@@ -19,7 +19,6 @@ use consilience_memory::sharing::PERSONAL;
 use consilience_memory::support::store::{default_if, default_if_offline, shared_spaces};
 use consilience_memory::support::system::host_name;
 use consilience_memory::web::Server;
-use itertools::Itertools;
 use serde_json::json;
 
 use super::exchange;
@@ -232,11 +231,11 @@ fn report_overrides(store: &Store, filter: &Filter, cli: &Cli) -> Result<()> {
     }
 
     if !added.is_empty() {
-        let added = added.iter().join(", ");
+        let added = list_spaces(added);
         say!("replicating the spaces from `placement add`: {added}");
     }
     if !excluded.is_empty() {
-        let excluded = excluded.iter().join(", ");
+        let excluded = list_spaces(excluded);
         let add = cli.hint("placement add SPACE");
         say!("left out, paused or dropped, and not replicated until you run `{add}`: {excluded}");
     }
@@ -341,17 +340,26 @@ impl UnsyncedSpaces {
             unsynced.remove(space);
         }
 
-        for space in unsynced.intersection(&self.previous) {
-            self.reported.insert(space.clone());
-            let reason = store
-                .cluster()
-                .space_policy()?
-                .withholds(space, Channel::Peers);
-            if reason != Some(Withheld::Paused) {
-                let why = format!("`{}` does not include it", self.arguments);
-                let add = cli.hint("placement add SPACE");
-                say!("the space \"{space}\" is not replicated: {why}. To share it, run `{add}`");
-            }
+        let mut new = Vec::from_iter(&unsynced & &self.previous);
+        if !new.is_empty() {
+            let policy = store.cluster().space_policy()?;
+            self.reported.extend(new.iter().cloned());
+            new.retain(|space| policy.withholds(space, Channel::Peers) != Some(Withheld::Paused));
+        }
+
+        let arguments = &self.arguments;
+        let add = cli.hint("placement add SPACE");
+        match &new[..] {
+            [] => {}
+            [space] => say!(
+                "the space \"{space}\" is not replicated: `{arguments}` does not include it. To \
+                 share it, run `{add}`"
+            ),
+            spaces => say!(
+                "these spaces are not replicated, because `{arguments}` does not include them: {}. \
+                 To share one, run `{add}`",
+                list_spaces(spaces)
+            ),
         }
         self.previous = unsynced;
         Ok(())

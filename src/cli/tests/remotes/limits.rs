@@ -272,3 +272,21 @@ fn open_with_sync_lifts_only_the_limit_on_spaces_when_it_takes_over() {
     expected["spaces"] = json!(null);
     until("the limit is lifted", || limits(&laptop) == expected);
 }
+
+#[test]
+fn a_limited_server_names_ten_of_the_spaces_that_it_leaves_out() {
+    let world = World::new();
+    let laptop = world.machine("laptop");
+    let store = Store::open(&laptop.store).unwrap();
+    for number in 0..25 {
+        let space = store.space(format!("tenant-{number:02}")).unwrap();
+        space.cite("p", ["e"]).unwrap();
+    }
+    drop(store);
+
+    let _served = serve(&laptop, "--replicate tenant-00");
+    let log = || fs::read_to_string(laptop.store.with_extension("log")).unwrap();
+    until("the server has warned", || log().contains("not replicated"));
+    assert!(log().contains("tenant-10 and 14 more"), "{}", log());
+    assert!(!log().contains("tenant-11"), "{}", log());
+}

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use consilience::exchange::is_other_key;
-use consilience::{Config, SpaceStatus, Store};
+use consilience::{Config, SpaceStatus, Store, list_spaces};
 use itertools::Itertools;
 
 use super::memories::SharedMemories;
@@ -29,16 +29,25 @@ pub fn describe_upload(
     (!parts.is_empty()).then(|| parts.join(", and "))
 }
 
-/// Lists spaces with their sizes, for example `default (3 patterns), team (1 pattern)`.
+/// Lists spaces with their sizes, for example `default (3 patterns), team (1 pattern)`. The list is
+/// complete, so that the user can consent to a change of these spaces.
 pub fn describe_spaces(spaces: &[SpaceStatus]) -> String {
-    let describe = |space: &SpaceStatus| match space.patterns {
+    spaces.iter().map(describe_space).join(", ")
+}
+
+/// Like [`describe_spaces`] for the first few spaces, and counts the rest.
+pub fn summarize_spaces(spaces: &[SpaceStatus]) -> String {
+    list_spaces(spaces.iter().map(describe_space))
+}
+
+fn describe_space(space: &SpaceStatus) -> String {
+    match space.patterns {
         0 if space.events == 0 => format!("{} (empty)", space.name),
         // Removed patterns that can still be restored are replicated with their texts.
         0 => format!("{} (only removed patterns)", space.name),
         1 => format!("{} (1 pattern)", space.name),
         count => format!("{} ({count} patterns)", space.name),
-    };
-    spaces.iter().map(describe).join(", ")
+    }
 }
 
 /// Returns a warning if a node with `config` would not get the new keys of the store's shared

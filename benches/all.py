@@ -1,4 +1,4 @@
-"""Builds and runs the benchmarks, and ends with the table of ratios that opens README.md.
+"""Builds and runs the benchmarks, and ends with a table of ratios, of which README.md shows some.
 
 With names, such as `search` or `storage/stores`, runs only those subjects or programs. A program
 whose input is missing is skipped. README.md says what to install and download.
@@ -48,6 +48,7 @@ PROGRAMS = {
     "engram/tenants.py": "",
     "engram/traffic.py": "",
     "engram/host.rs": "",
+    "engram/cluster.rs": "",
 }
 
 
@@ -57,7 +58,7 @@ class Ratio(NamedTuple):
     workload: str
     row: str
     table: str = ""
-    """The start of the table's title, if several tables have such a row."""
+    """The start of the table's title. Of several such tables, the worst ratio counts."""
     ours: str = "consilience"
     """The column with our figure."""
     ignored: tuple[str, ...] = ("ratio",)
@@ -120,8 +121,10 @@ RATIOS = {
         Ratio("Engram's tenants: disk space", "disk use, MB", "run 400"),
     ],
     "engram/host.rs": [
-        Ratio("Engram's host: a report and its listing", "report and listing, ms", "16000000"),
-        Ratio("Engram's host: a recall by text", "recall by text, ms", "16000000"),
+        Ratio("Engram's host: a report and its listing", "report and listing, ms"),
+        Ratio("Engram's host: a recall by text", "recall by text, ms"),
+        Ratio("Engram's host: memory", "peak of memory, MB"),
+        Ratio("Engram's host: a deletion", "`forget` of the 40 episodes of one run, ms"),
     ],
 }
 
@@ -191,6 +194,7 @@ def table_rows(output: list[str]) -> Iterator[tuple[str, str, dict[str, str]]]:
 
 def summarize(ratio: Ratio, output: list[str]) -> str:
     """Return a row with the best peer, and our cost divided by that peer's."""
+    results = []
     for title, label, cells in table_rows(output):
         if label != ratio.row or not title.startswith(ratio.table):
             continue
@@ -201,8 +205,11 @@ def summarize(ratio: Ratio, output: list[str]) -> str:
             costs = {name: 1 / rate for name, rate in costs.items()}
         ours = costs.pop(ratio.ours)
         peer = min(costs, key=costs.__getitem__)
-        return f"| {ratio.workload} | {peer} | {ours / costs[peer]:.2f} |"
-    raise ValueError(f"the output has no row {ratio.row!r}")
+        results.append((ours / costs[peer], peer))
+    if not results:
+        raise ValueError(f"the output has no row {ratio.row!r}")
+    worst, peer = max(results)
+    return f"| {ratio.workload} | {peer} | {worst:.2f} |"
 
 
 def main() -> None:

@@ -349,6 +349,14 @@ fn new_spaces_reach_their_nodes_although_lists_are_cut_and_late() {
 
 #[test]
 #[ignore = "slow"]
+fn barriers_and_replica_counts_cover_the_spaces_that_an_earlier_version_no_longer_lists() {
+    for seed in [5_000_542, 5_000_736] {
+        assert_rebalances(sign_ups(seed));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn if_an_incomplete_list_counts_a_first_sync_ends_too_early() {
     let bug = PlantedBug::Without(Safeguard::AwaitCompleteOffers);
     assert_is_noticed(bug, sign_ups, "the first sync");

@@ -145,6 +145,10 @@ fn state(space: &SpaceName, node: &Node) -> PlacementState {
 
 /// The spaces that another node is known to replicate.
 fn announced_spaces<'a>(other: &KnownNode<'a>, node: &'a Node) -> Option<&'a SpaceSet> {
+    // The hello can arrive long before the node's heartbeat.
+    if other.peer.hello().is_some_and(|hello| hello.all_spaces) {
+        return Some(&EVERYTHING);
+    }
     match (other.group()?, other.announcement) {
         (0, _) => Some(&EVERYTHING),
         (group, _) if group == node.cluster.own.spaces => Some(node.spaces.selected()),

@@ -524,6 +524,7 @@ impl Barrier {
     ) -> impl Iterator<Item = &'a SpaceName> {
         let common = spaces.session(id).into_iter().flat_map(Session::spaces);
         common
+            .chain(spaces.delivered(id))
             .chain(spaces.absent(&cluster.node(*id)))
             .filter(|space| self.covers(space, spaces))
     }

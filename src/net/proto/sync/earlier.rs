@@ -77,6 +77,10 @@ impl Earlier {
             .is_none_or(|listed| listed.contains_key(space))
     }
 
+    pub fn delivered(&self) -> impl Iterator<Item = &SpaceName> {
+        self.delivered.iter()
+    }
+
     pub fn is_delivered(&self, space: &SpaceName) -> bool {
         self.delivered.contains(space)
     }

@@ -187,6 +187,13 @@ impl Spaces {
         neighbor.map(|each| each.absent(node)).into_iter().flatten()
     }
 
+    /// The spaces that are in sync with an earlier version, which may have stopped listing them.
+    pub fn delivered(&self, peer: &PeerId) -> impl Iterator<Item = &SpaceName> + use<'_> {
+        let neighbor = self.neighbors.get(peer);
+        let earlier = neighbor.and_then(|each| each.earlier.as_ref());
+        earlier.into_iter().flat_map(Earlier::delivered)
+    }
+
     /// Whether a neighbor has a replica of `space`. `None` if its list does not show that.
     pub fn is_replica(&self, peer: &PeerId, space: &SpaceName) -> Option<bool> {
         let neighbor = self.neighbors.get(peer).filter(|each| each.is_complete)?;

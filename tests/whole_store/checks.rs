@@ -62,12 +62,18 @@ pub fn check_reads(
     tenant: usize,
     oracle: &Oracle,
     promises: &Promises,
+    is_erased: bool,
 ) -> Result<(), Error> {
     let space = node.space(tenant)?;
     let reads = all_reads(node, tenant, &space)?;
     let beliefs = node.host().tenant(TENANTS[tenant])?.beliefs();
     let promises = oracle.binding(promises, tenant);
     assert_kept(node, oracle, &promises, &beliefs, &reads);
+
+    // A tenant serves nothing until it can undo the writes that its erasure covers.
+    if is_erased && node.may_have_failed() && beliefs.is_empty() {
+        return Ok(());
+    }
 
     // A note is its own belief.
     for topic in 0..TOPICS {

@@ -334,7 +334,8 @@ impl Cluster {
         }
         for tenant in 0..TENANTS.len() {
             if !node.dropped.contains(&tenant) {
-                check_reads(node, tenant, &self.oracle, &self.promises[number])?;
+                let promises = &self.promises[number];
+                check_reads(node, tenant, &self.oracle, promises, self.is_erased[tenant])?;
             }
             if !node.dropped.contains(&tenant) && !node.may_have_failed() {
                 check_values(node, tenant, &self.oracle)?;

@@ -278,3 +278,17 @@ fn a_pattern_that_a_report_does_not_store_gives_no_belief_its_id() {
         ],
     );
 }
+
+#[test]
+fn a_tenant_may_serve_nothing_while_a_full_disk_interrupts_its_erasure() {
+    run(
+        3_000_048,
+        &[
+            (2, 0, Learn(0)),
+            (2, 0, FillDisk(2916)),
+            (2, 0, WriteNote(0)),
+            (2, 0, EraseTenant),
+            (2, 0, Check),
+        ],
+    );
+}

@@ -2,6 +2,8 @@
 //!
 //! Each test runs twice, so that both versions play both roles.
 
+mod tenants;
+
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -254,7 +256,8 @@ const TENANTS: usize = 300;
 #[ignore = "needs an earlier version"]
 fn each_version_honors_the_episodes_that_the_other_has_deleted() {
     in_both_orders(|first, second| {
-        first.ok("cite habit kept a0 a1 a2 a3");
+        first.ok("--space engine cite belief e");
+        first.ok("--space default cite habit kept a0 a1 a2 a3");
         let _served = connect(first, second);
         assert_in_sync(first, second);
 
@@ -269,8 +272,10 @@ fn each_version_honors_the_episodes_that_the_other_has_deleted() {
             assert_in_sync(first, second);
 
             for node in [first, second] {
-                node.ok(&format!("cite habit a0 a{round} b0-0 b{round}-9999"));
-                let pattern = json(&node.ok("--json get habit"));
+                node.ok(&format!(
+                    "--space default cite habit a0 a{round} b0-0 b{round}-9999"
+                ));
+                let pattern = json(&node.ok("--space default --json get habit"));
                 assert_eq!(pattern["episodes"], serde_json::json!(left));
             }
         }

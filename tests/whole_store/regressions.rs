@@ -292,3 +292,32 @@ fn a_tenant_may_serve_nothing_while_a_full_disk_interrupts_its_erasure() {
         ],
     );
 }
+
+#[test]
+fn reports_settle_after_a_pattern_has_regained_its_embedding() {
+    run(
+        3000980,
+        &[
+            (0, 0, Pull(2)),
+            (1, 0, Learn(0)),
+            (0, 0, Exchange),
+            (0, 0, Check),
+            (0, 0, Pull(1)),
+            (0, 0, Pull(1)),
+            (0, 0, BringBack(0)),
+            (2, 0, Pull(1)),
+            (0, 0, Pull(1)),
+            (2, 0, RemoveBelief(0)),
+            (0, 0, Learn(0)),
+            (2, 0, Pull(1)),
+            (2, 0, Learn(0)),
+            (2, 0, BringBack(0)),
+            (1, 0, Learn(0)),
+            (2, 0, EraseBelief(1)),
+            (2, 0, Pull(1)),
+            (2, 0, Pull(1)),
+            (2, 0, Pull(0)),
+            (2, 0, Learn(0)),
+        ],
+    );
+}

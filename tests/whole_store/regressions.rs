@@ -296,7 +296,7 @@ fn a_tenant_may_serve_nothing_while_a_full_disk_interrupts_its_erasure() {
 #[test]
 fn reports_settle_after_a_pattern_has_regained_its_embedding() {
     run(
-        3000980,
+        3_000_980,
         &[
             (0, 0, Pull(2)),
             (1, 0, Learn(0)),
@@ -318,6 +318,24 @@ fn reports_settle_after_a_pattern_has_regained_its_embedding() {
             (2, 0, Pull(1)),
             (2, 0, Pull(0)),
             (2, 0, Learn(0)),
+        ],
+    );
+}
+
+#[test]
+fn the_episodes_of_a_pattern_without_an_embedding_are_no_old_evidence_of_a_meaning() {
+    run(
+        3_001_195,
+        &[
+            (0, 0, Learn(0)),
+            (1, 0, Pull(0)),
+            (0, 0, Learn(0)),
+            (1, 0, EraseBelief(0)),
+            (2, 0, Learn(0)),
+            (2, 0, Pull(0)),
+            (1, 0, Learn(0)),
+            (2, 0, Pull(1)),
+            (2, 0, RemoveBelief(0)),
         ],
     );
 }

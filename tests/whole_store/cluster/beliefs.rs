@@ -22,7 +22,7 @@ pub struct Removal {
     episodes: usize,
     /// The episodes from this index on can be new evidence. Concurrent removals pool theirs.
     first_new: usize,
-    /// The index of each episode that the removed patterns cited.
+    /// The index of each episode that the removed patterns cited, and that counts as evidence.
     cited: Vec<usize>,
     is_forever: bool,
     /// The tombstone events that the node had afterwards, unless it crashed.
@@ -119,6 +119,15 @@ impl Cluster {
             space.remove_all(ids).map(drop)
         };
 
+        // A pattern without an embedding adds nothing to the old evidence of a meaning.
+        let has_meaning = patterns.iter().any(|pattern| pattern.embedding.is_some());
+        let old: Vec<_> = patterns
+            .iter()
+            .filter(|pattern| pattern.embedding.is_some() == has_meaning)
+            .flat_map(|pattern| &pattern.episodes)
+            .map(|id| number_of(id.as_str()))
+            .collect();
+
         let number = self.new_episode(node, tenant, Subject::Removal(topic));
         let tombstones = self
             .versions(node, tenant)
@@ -137,7 +146,7 @@ impl Cluster {
             episodes: all.len(),
             first_new: first_new.unwrap_or(all.len()),
             cited: (0..all.len())
-                .filter(|index| cited.contains(&all[*index]))
+                .filter(|index| old.contains(&all[*index]))
                 .collect(),
             is_forever,
             tombstones,
@@ -164,7 +173,7 @@ impl Cluster {
         }
         // Without an embedding, nothing tells which other episodes have that meaning. If the
         // pattern's creator has undone its writes after an erasure, nothing marks that loss either.
-        if patterns.iter().any(|pattern| pattern.embedding.is_some()) {
+        if has_meaning {
             self.promise(node, &[BeliefRemoved], &[number]);
         } else if self.is_erased[tenant] {
             return Ok(());

@@ -84,8 +84,8 @@ impl Run<'_> {
             belief_cache.changed.extend(new.cloned());
 
             let changes = assignments.changes(own_replica, &belief_cache.groups);
-            let changed = changes.iter().map(|change| change.pattern().clone());
-            belief_cache.changed.extend(changed);
+            let written = changes.iter().map(|change| change.pattern().clone());
+            belief_cache.changed.extend(written);
             changes
         })?;
 

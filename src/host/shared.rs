@@ -59,10 +59,10 @@ impl Shared {
         let accepts_writes = Arc::new(RwLock::new(true));
         let all = feeds.clone();
         let gate = accepts_writes.clone();
-        let mut changes = ChangedSpaces::default();
+        let mut journal = ChangedSpaces::default();
         let catch_up = move || {
             let start = Instant::now();
-            let mut changed = changes.read(&store);
+            let mut changed = journal.read(&store);
             if let (Some(changed), Some(local)) = (&mut changed, store.local()) {
                 changed.extend(local.retractor.outdated_erasures());
             }

@@ -94,10 +94,10 @@ impl Reader {
     }
 
     pub fn read(&mut self) -> Result<Reading> {
-        let changed = self.changed_spaces.read(&self.store);
-        let is_whole = changed.is_none();
-        self.has_stale_erasures |= changed.as_ref().is_none_or(|spaces| !spaces.is_empty());
-        self.due.extend(changed.into_iter().flatten());
+        let spaces = self.changed_spaces.read(&self.store);
+        let is_whole = spaces.is_none();
+        self.has_stale_erasures |= spaces.as_ref().is_none_or(|spaces| !spaces.is_empty());
+        self.due.extend(spaces.into_iter().flatten());
         if is_whole {
             self.counted = 0;
         }

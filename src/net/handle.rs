@@ -264,13 +264,15 @@ impl Handle {
             NetworkCall::Separate => self.request(Request::Separate(None), CALL_TIMEOUT),
             NetworkCall::SeparateSince(time) => self.request(Request::Separate(time), CALL_TIMEOUT),
             NetworkCall::Share => self.share_erasures().map(|()| encode(&())),
-            NetworkCall::Erase(keys) => {
-                let erasure = Erasure::new(keys)?;
-                erasure::add(&mut &self.writer, slice::from_ref(&erasure))?;
-                self.share_erasures()?;
-                Ok(encode(&erasure.id))
-            }
+            NetworkCall::Erase(keys) => self.request_erasure(&Erasure::new(keys)?),
         }
+    }
+
+    /// Stores an erasure request, sends it to the other nodes, and returns its encoded id.
+    fn request_erasure(&self, request: &Erasure) -> Result<Vec<u8>> {
+        erasure::add(&mut &self.writer, slice::from_ref(request))?;
+        self.share_erasures()?;
+        Ok(encode(&request.id))
     }
 
     /// Sends a request to the driver, and waits for the encoded response.

@@ -123,7 +123,7 @@ impl Simulation {
     /// Handles a hello or an offer on the current inbound stream.
     pub(super) fn on_offer(&mut self, node: usize, peer: PeerId, message: StreamMessage) {
         let receiver = &mut self.served(node, peer).offers;
-        let received = match message {
+        let result = match message {
             StreamMessage::Hello(hello) => return self.handle(node, Input::Hello(peer, hello)),
             StreamMessage::Offer(offer) => receiver.receive(offer),
             StreamMessage::EarlierHello(hello) => {
@@ -135,7 +135,7 @@ impl Simulation {
             }
             _ => Err("it is no offer"),
         };
-        let input = match received {
+        let input = match result {
             Ok(offer) => Input::Offer(peer, offer),
             Err(reason) => return self.fail(format!("node {node} rejects {peer}: {reason}")),
         };

@@ -41,24 +41,24 @@ impl Pending {
 /// Finding the due pulls takes no time for the others, of which a first sync has thousands.
 #[derive(Default)]
 pub struct PendingPulls {
-    by_space: BTreeMap<SpaceName, Pending>,
+    spaces: BTreeMap<SpaceName, Pending>,
     by_ready_time: BTreeSet<(Instant, SpaceName)>,
     by_check_time: BTreeSet<(Instant, SpaceName)>,
 }
 
 impl PendingPulls {
     pub fn all(&self) -> &BTreeMap<SpaceName, Pending> {
-        &self.by_space
+        &self.spaces
     }
 
     /// Adds a space without a pull, unless it is pending already.
     pub fn insert(&mut self, space: &SpaceName) {
-        self.by_space.entry(space.clone()).or_default();
+        self.spaces.entry(space.clone()).or_default();
     }
 
     pub fn remove(&mut self, space: &SpaceName) {
         self.update(space, |pending| *pending = Pending::default());
-        self.by_space.remove(space);
+        self.spaces.remove(space);
     }
 
     /// Changes the state of a space. Returns `None` if the space is not pending.
@@ -67,7 +67,7 @@ impl PendingPulls {
         space: &SpaceName,
         change: impl FnOnce(&mut Pending) -> T,
     ) -> Option<T> {
-        let pending = self.by_space.get_mut(space)?;
+        let pending = self.spaces.get_mut(space)?;
         let (was_ready_at, was_check_due) = (pending.ready_at(), pending.check_due);
         let result = change(pending);
 
@@ -91,7 +91,7 @@ impl PendingPulls {
             .by_ready_time
             .iter()
             .take_while(move |(at, _)| *at <= now);
-        due.map(|(_, space)| (space, &self.by_space[space]))
+        due.map(|(_, space)| (space, &self.spaces[space]))
     }
 
     /// If any check is due, makes all of them due.

@@ -31,12 +31,13 @@ pub fn changed_during_drop(space: &SpaceName) -> Error {
 
 impl Writer {
     /// The application spaces that were dropped and have not been added again.
+    #[cfg(feature = "internals")]
     pub fn dropped_spaces(&self) -> Vec<SpaceName> {
         let restrictions = lock(&self.shared.restrictions);
         restrictions.dropped.names.iter().cloned().collect()
     }
 
-    /// Whether `name` is among the [dropped spaces](Self::dropped_spaces).
+    /// Whether the application space `name` was dropped, and has not been added again.
     pub fn is_dropped(&self, name: &SpaceName) -> bool {
         lock(&self.shared.restrictions).dropped.names.contains(name)
     }

@@ -133,7 +133,7 @@ fn check_belief(
         let may_be_skipped = hits.is_empty() && !is_plain && has_hidden_quote(space, episodes)?;
         assert!(
             ids(&hits) == [belief.id()] || may_be_skipped,
-            "{node}: a quote does not find its belief"
+            "{node}: a quote does not find its belief\n{belief:?}\n{hits:?}"
         );
         assert!(
             node.settings.quote_episodes,

@@ -339,3 +339,22 @@ fn the_episodes_of_a_pattern_without_an_embedding_are_no_old_evidence_of_a_meani
         ],
     );
 }
+
+#[test]
+fn a_quote_also_finds_the_belief_whose_member_has_it() {
+    run(
+        3_000_100,
+        &[
+            (0, 0, Learn(0)),
+            (2, 1, Pull(0)),
+            (2, 0, Learn(0)),
+            (2, 0, Learn(0)),
+            (1, 0, Pull(2)),
+            (1, 0, EraseBelief(0)),
+            (0, 0, EraseBelief(0)),
+            (0, 0, Pull(2)),
+            (0, 0, Learn(0)),
+            (2, 0, Learn(0)),
+        ],
+    );
+}

@@ -120,14 +120,15 @@ fn check_belief(
         let words = words.find(|words| text == format!("said {words}"));
         let words = words.unwrap_or_else(|| panic!("{node}: a quote is foreign\n{belief:?}"));
         let mut hits = reader.recall_text(&words, 100)?;
-        // A pattern that has lost its embedding is a belief of its own, and can have the same
-        // quote.
+        // A pattern that has lost its embedding is a belief of its own, and can have the same quote
+        // as any member of another.
         hits.retain(|hit| {
             let is_remainder = hit.belief.embedding().is_empty() || belief.embedding().is_empty();
+            let mut cited = hit.belief.episodes();
             is_plain
                 || !is_remainder
                 || hit.belief.id() == belief.id()
-                || hit.belief.text() != Some(text)
+                || !cited.any(|id| words_of(number_of(id.as_str())) == words)
         });
         // A search skips a pattern that also has a quote which its belief hides.
         let may_be_skipped = hits.is_empty() && !is_plain && has_hidden_quote(space, episodes)?;

@@ -46,8 +46,8 @@ fn commands_inherit_the_limits_of_the_last_server_that_ran() {
             "{said}"
         );
     }
-    assert!(messages(&["invite"]).contains("serve --replicate work --listen"));
-    assert!(ok(store, &["status"]).contains("serve --replicate work --listen"));
+    assert!(messages(&["invite"]).contains("serve --keep-limits"));
+    assert!(ok(store, &["status"]).contains("serve --keep-limits"));
 
     fs::write(store.join("spaces.json"), "{").unwrap();
     assert!(messages(&["sync"]).contains("shares nothing"));

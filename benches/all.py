@@ -2,6 +2,9 @@
 
 With names, such as `search` or `storage/stores`, runs only those subjects or programs. A program
 whose input is missing is skipped. README.md says what to install and download.
+
+A Python program that is run directly uses the installed package, and the command that
+`CONSILIENCE` names or else the release build.
 """
 
 import argparse

@@ -6,6 +6,7 @@ Each data set has 150 facts about one developer and four projects, with question
 language model wrote and labelled them. The thresholds in the code were chosen on `tuning`.
 Each set also runs with model-written search words at the end of each fact.
 A further set has private facts in six languages, with unrelated prompts and related ones.
+The prompts have no session, which would add the user's preferences.
 
 Everything runs with the installed model, and then without one. The questions about time assume the
 date in the data set, so this needs `faketime`.

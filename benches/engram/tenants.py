@@ -3,7 +3,8 @@
     python -m benches.engram.tenants [--runs RUNS]
 
 100 tenants have 20 beliefs of 768 dimensions each. Every run gives each belief two more episodes
-and a new confidence, in one durable batch for each tenant. Needs Linux.
+and a new confidence, in one durable batch for each tenant. CPU times and bytes written are means
+over the last 40 runs. Needs Linux.
 
 The last table connects a second node, and compares beliefs of 100 and of 16,000 episodes.
 """

@@ -3,6 +3,7 @@
     python -m benches.storage.commands [PATTERNS] [--lines LINES]
 
 Short commands run on a small and a large store. Loads, dumps and imports of a note follow.
+Into an empty store, `load --restore` is a `load` that then writes each pattern again.
 """
 
 import argparse

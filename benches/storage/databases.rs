@@ -1,5 +1,7 @@
 //! Compares the store with sled, `SQLite` and redb on the same rows, with durable writes. Run it
 //! with `cargo bench -p benches --bench databases`.
+//!
+//! Each pattern has 24 episodes and 800 dimensions.
 
 use std::fs::File;
 use std::hint::black_box;

@@ -2,7 +2,8 @@
 
     python -m benches.storage.stores [TEXTS]
 
-Each store runs in a process of its own, with one BLAS thread.
+Each store runs in a process of its own, with one BLAS thread. Vectors have 384 dimensions. A
+search finds the 10 nearest among the texts of all users, or of one user in 20 if it is filtered.
 """
 
 import argparse

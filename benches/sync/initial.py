@@ -2,8 +2,9 @@
 
     python -m benches.sync.initial [TEXTS...] [--beam BEAM/chats/100K]
 
-The texts are random words. `--beam` adds real chat messages, to show what compression saves: the
-log holds the same events as the sync sends, uncompressed. Needs 4 GB in the temporary directory.
+Each text has about 180 bytes of random words. `--beam` adds real chat messages, to show what
+compression saves: the log holds the same events as the sync sends, uncompressed. Copying the files
+is faster, but a node does not trust another node's index. Needs 4 GB in the temporary directory.
 """
 
 import argparse

@@ -1,5 +1,9 @@
 //! Compares one durable addition to a large set of episodes with `SQLite` and Automerge.
 //!
+//! The set grows to 60,000 random ids, ten at a time. The result is the mean time of 5,000 further
+//! additions, each in a transaction of its own. `SQLite` has one row per episode and
+//! `synchronous=FULL`, and Automerge one key per episode.
+//!
 //! The clock stops only after the set has been read and closed, so that work which a system puts
 //! off counts too.
 

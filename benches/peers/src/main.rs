@@ -3,6 +3,9 @@
 //! `cargo run --release --manifest-path benches/peers/Cargo.toml -- [WORKLOAD] [--runs N]`
 //!
 //! The workloads `large-set`, `cluster`, `tenants` and `slow-link` have modules of their own.
+//!
+//! The default is five runs. As root on Linux, the nodes run in their own network namespace with an
+//! MTU of 1,500 bytes. All systems are linked into this program, and use the system's allocator.
 
 mod automerge_node;
 mod cluster;

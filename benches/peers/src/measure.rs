@@ -1,4 +1,13 @@
 //! The workload, and the table of results.
+//!
+//! Each of the 10,000 patterns has an id, a label, three episodes and a random embedding with 384
+//! dimensions.
+//!
+//! 1. The writer stores all patterns. Each batch of 250 is durable before the next one starts.
+//! 2. An empty reader joins. The initial sync ends when it can read all patterns.
+//! 3. After one second to settle, the nodes idle for 5 seconds. Then disk use is measured.
+//! 4. The writer replaces the embeddings of 1 % of the patterns in one batch.
+//! 5. The writer replaces 100 embeddings one by one. The table shows the median latency.
 
 use std::fs::read_dir;
 use std::os::unix::fs::MetadataExt;

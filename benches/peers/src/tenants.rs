@@ -2,6 +2,10 @@
 //!
 //! There are ten reports a second. With 1,000 tenants, that is the shape of Engram's work: three
 //! nodes consolidate each tenant every five minutes.
+//!
+//! For a minute, each report adds two episodes of 36 bytes and a confidence to three beliefs of a
+//! random tenant. iroh-docs gets one entry for each of these beliefs. The traffic includes the 15
+//! seconds after the last report has arrived.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};

@@ -53,6 +53,5 @@ pub use pattern::large::large_episodes;
 pub use pattern::value::{Field, FieldValue, WrittenValue};
 pub use pattern::{Growth, Pattern, Snapshot};
 pub use planned::Planned;
-#[cfg(any(feature = "net", feature = "exchange"))]
 pub use policy::{Channel, SavedSpaces, ServerLimits, Withheld};
 pub use size::{Size, TotalSize};

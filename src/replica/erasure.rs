@@ -31,7 +31,6 @@ mod traces;
 mod whole;
 
 pub use list::{acknowledgements, share};
-#[cfg(feature = "net")]
 pub use request::ErasedSpaces;
 #[cfg(feature = "internals")]
 pub use request::RETENTION_SECS;

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! Each host is a process of its own, and they connect over the loopback interface. A tenant has
-//! five beliefs without embeddings, which the first host reports and all of them list. CPU times are
-//! those of one host, and traffic is what the second one receives, without the headers of packets.
+//! five beliefs without embeddings, which the first host reports and all of them list. CPU times
+//! are those of one host. Traffic is the bytes that the second one receives, without TCP headers.
 #![allow(clippy::cast_precision_loss)]
 
 use std::error::Error;

@@ -1,4 +1,4 @@
-//! What the readings have found out about each space. A reading only has the changes to that.
+//! The monitor's state of each space, which every reading updates with its changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -149,7 +149,7 @@ pub enum ControlLevel {
 /// Some or all spaces of a store, including hidden and dropped ones. Each occurs at most once.
 pub type StoredSpaces = Vec<(SpaceName, SpaceState)>;
 
-/// What a store has of a space.
+/// The state of a space in the local store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SpaceState {
     /// The space does not exist.

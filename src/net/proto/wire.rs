@@ -138,7 +138,7 @@ pub enum Availability {
     Withdrawn,
 }
 
-/// What a version before 9 of the sync protocol accepts in an [`EarlierHello`].
+/// The limits on an [`EarlierHello`] in a version of the sync protocol before 9.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HelloLimit {
     /// The most spaces.

@@ -112,7 +112,7 @@ impl Version {
         if self.0 >= 6 { ZSTD } else { Compression::LZ4 }
     }
 
-    /// What its hellos can list, or `None` if it sends the spaces in offers.
+    /// The limits on this version's hellos, or `None` if it sends the spaces in offers.
     pub fn hello_limit(self) -> Option<HelloLimit> {
         HelloLimit::of(self.0)
     }

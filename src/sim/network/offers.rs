@@ -22,7 +22,7 @@ const EARLIER_LIMIT: HelloLimit = HelloLimit {
 const PAUSE_MS: u64 = 600;
 const LATE_MS: u64 = 10_000;
 
-/// What happens to offers. Probabilities are in percent.
+/// The faults that affect offers. Probabilities are in percent.
 pub struct OfferFaults {
     page_size: usize,
     pauses: u64,

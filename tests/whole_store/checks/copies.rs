@@ -162,7 +162,7 @@ pub fn describe(beliefs: &[Arc<BeliefSummary>]) -> Vec<String> {
     beliefs.iter().map(describe).collect()
 }
 
-/// What a restore keeps of beliefs, although it writes new events.
+/// The parts of beliefs that a restore keeps, although it writes new events.
 fn contents(beliefs: &[Arc<BeliefSummary>]) -> BTreeSet<String> {
     let describe = |belief: &Arc<BeliefSummary>| {
         let episodes = belief.episodes().join(" ");

@@ -147,7 +147,7 @@ impl Cluster {
         // After an erasure, a pattern can take the id of a tombstone that has missed it. Only the
         // next report then adds the episodes that this tombstone holds back.
         if self.step.is_multiple_of(4) && !self.has_damage && !self.is_erased[tenant] {
-            // A belief that returns gives an erased pattern its embedding only with the next report.
+            // After a belief returns, an erased pattern regains its embedding one report later.
             let patterns = self.nodes[node].space(tenant)?.iter();
             let patterns = patterns.collect::<Result<Vec<_>>>()?;
             if patterns.iter().any(|pattern| {

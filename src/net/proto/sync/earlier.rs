@@ -40,7 +40,7 @@ pub struct Earlier {
     due: Option<Instant>,
 }
 
-/// What the spaces of a turn are chosen from.
+/// The spaces from which the next hello is chosen.
 pub struct Candidates<'a> {
     /// The spaces that this node offers, and those that the neighbor does.
     pub ours: &'a SpaceList,

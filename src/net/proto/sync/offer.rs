@@ -46,7 +46,7 @@ pub enum OfferUpdate {
     Turn(PeerId, Option<SpaceList>),
 }
 
-/// What this node tells its neighbors about itself.
+/// This node's hello and list of spaces, as its neighbors receive them.
 #[derive(Default)]
 pub struct Offered {
     hello: Hello,

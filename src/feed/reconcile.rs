@@ -38,7 +38,7 @@ impl Run<'_> {
             let now = milliseconds(environment::now());
             let suspects = tombstones.suspects(&related);
             let mut changes = tombstones.retractions(&related);
-            changes.extend(tombstones.restore_rewritten(&related, now, random()?));
+            changes.extend(tombstones.restore_rewritten(&related, &suspects, now, random()?));
             changes.extend(tombstones.restore_returned(
                 &related,
                 &suspects,

@@ -36,7 +36,13 @@ impl TombstoneIndex {
     /// Builds the changes that restore suppressed evidence to patterns that were written again
     /// manually, and deactivates their tombstones. `now` is in milliseconds since the Unix epoch,
     /// and `nonce` is a random number.
-    pub fn restore_rewritten(&mut self, related: &Related, now: u64, nonce: u64) -> Vec<Change> {
+    pub fn restore_rewritten(
+        &mut self,
+        related: &Related,
+        suspects: &BTreeMap<PatternId, Suspect>,
+        now: u64,
+        nonce: u64,
+    ) -> Vec<Change> {
         let mut changes = Vec::new();
         for (index, patterns) in related {
             let tombstone = &self.all()[*index];
@@ -56,6 +62,13 @@ impl TombstoneIndex {
                         .iter()
                         .any(|pattern| pattern.episodes.contains(episode))
             });
+            // What one removal no longer holds back can be the old evidence of another.
+            if let Some(suspect) = suspects.get(&pattern.id)
+                && !missing.is_empty()
+            {
+                let judgement = self.judge_recorded(&suspect.tombstones);
+                missing.retain(|episode| !judgement.old.contains(episode));
+            }
             changes.extend(self.restore_evidence(*index, Some(pattern), missing, now));
 
             // If a concurrent write kept part of the removed pattern alive, restore its

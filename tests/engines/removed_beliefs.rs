@@ -528,3 +528,28 @@ fn reading_beliefs_stays_on_the_fast_open_path() {
     };
     assert!((0..20).any(stays_on_fast_path));
 }
+
+#[test]
+fn a_restored_tombstone_does_not_return_the_old_evidence_of_another_removal() {
+    let [a, b, c, d] = [true; 4].map(Node::new);
+    a.report([rain("p", 0..2)]);
+    assert!(a.space.remove("p").unwrap());
+    b.pull(&a);
+    a.report([rain("p", 0..1)]);
+    b.report([rain("p", 0..2)]);
+    c.report([rain("q", 0..2)]);
+    assert!(c.space.remove("q").unwrap());
+
+    // `d` removes the restored pattern before it hears of the restore, which therefore stays.
+    assert!(a.space.trash().restore("p").unwrap());
+    pull(&d.space, &a.space);
+    assert!(d.space.remove("p").unwrap());
+    for other in [&a, &b, &d] {
+        c.pull(other);
+    }
+    assert_eq!(c.beliefs(), NONE);
+
+    c.report([rain("q", 10..15)]);
+    assert_eq!(c.report([rain("q", 10..15)]), 0);
+    assert_eq!(c.beliefs(), [5]);
+}

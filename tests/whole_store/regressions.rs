@@ -294,7 +294,7 @@ fn a_tenant_may_serve_nothing_while_a_full_disk_interrupts_its_erasure() {
 }
 
 #[test]
-fn reports_settle_after_a_pattern_has_regained_its_embedding() {
+fn a_pattern_regains_its_embedding_in_the_report_with_which_its_belief_returns() {
     run(
         3_000_980,
         &[

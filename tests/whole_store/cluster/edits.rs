@@ -144,17 +144,7 @@ impl Cluster {
         if self.nodes[node].dropped.contains(&tenant) {
             return Ok(());
         }
-        // After an erasure, a pattern can take the id of a tombstone that has missed it. Only the
-        // next report then adds the episodes that this tombstone holds back.
-        if self.step.is_multiple_of(4) && !self.has_damage && !self.is_erased[tenant] {
-            // After a belief returns, an erased pattern regains its embedding one report later.
-            let patterns = self.nodes[node].space(tenant)?.iter();
-            let patterns = patterns.collect::<Result<Vec<_>>>()?;
-            if patterns.iter().any(|pattern| {
-                pattern.embedding.is_none() && pattern.id.as_str().starts_with("topic-")
-            }) {
-                let _ = engine.report(run.clone(), describe)?;
-            }
+        if self.step.is_multiple_of(4) && !self.has_damage {
             let again = engine.report(run, describe)?;
             assert_eq!(
                 again.changed, 0,

@@ -2,14 +2,13 @@
 //!
 //! All observations are validated and spooled first, then written to each space in batches.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufRead;
 use std::panic::resume_unwind;
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use unicode_normalization::UnicodeNormalization;
 
@@ -64,10 +63,18 @@ struct Line {
     /// Filled from [`MetadataField`].
     #[serde(skip)]
     metadata: Option<Metadata>,
-    /// These stand in for `pattern` and `episodes`. Beside those, they are ignored.
+}
+
+/// The fields that stand in for `pattern` and `episodes`. Beside those, they are ignored whatever
+/// they hold and however often they occur, so they are parsed in a second pass.
+#[derive(Default, Deserialize)]
+struct Aliases {
     id: Option<Value>,
     source_episodes: Option<Value>,
 }
+
+/// The fields that [`Line`] leaves to a second pass.
+const DEFERRED: [&str; 4] = ["id", "source_episodes", "metadata", "Metadata"];
 
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "an episode id must be a string or an integer")]
@@ -96,7 +103,6 @@ struct MetadataField {
 }
 
 impl MetadataField {
-    const NAMES: [&str; 2] = ["metadata", "Metadata"];
     /// The entry in [`Loaded::unknown_fields`] for a value that is not a JSON object.
     const IGNORED: &str = "metadata (needs a JSON object of up to 16 KiB)";
 
@@ -114,11 +120,6 @@ impl MetadataField {
     }
 }
 
-/// The id of a pattern, and a line that has either a text, or both episodes and a confidence.
-#[derive(Deserialize)]
-#[serde(try_from = "Line")]
-struct CompleteLine(String, Line);
-
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Time {
@@ -129,7 +130,11 @@ enum Time {
 
 /// Returns `true` if `text` parses as an observation rather than as a line of a dump.
 pub fn is_observation(text: &[u8]) -> bool {
-    serde_json::from_slice::<CompleteLine>(text).is_ok()
+    let Ok(mut line) = serde_json::from_slice::<Line>(text) else {
+        return false;
+    };
+    let mut deferred = DEFERRED.map(String::from).into();
+    line.complete(text, &mut deferred).is_ok()
 }
 
 impl Store {
@@ -158,14 +163,21 @@ impl Store {
         let mut spool = self.spool();
         let mut spaces = BTreeMap::<SpaceName, Pending>::new();
         while let Some(text) = values.next_value()? {
-            let parsed = values.parse_except(&text, &MetadataField::NAMES);
-            let (CompleteLine(id, mut line), has_metadata) = parsed.map_err(|error| {
+            let parsed = values.parse_except(&text, &DEFERRED, |mut line: Line, mut deferred| {
+                let id = line.complete(&text, &mut deferred)?;
+                Ok((id, line, deferred))
+            });
+            let (id, mut line, deferred) = parsed.map_err(|error| {
                 let is_dump = serde_json::from_slice::<Header>(&text).is_ok();
                 let what = "this is a dump, not a file of observations";
                 if is_dump { values.error(what) } else { error }
             })?;
-            if has_metadata {
-                line.metadata = MetadataField::read(&text, &mut values)?;
+            for field in deferred {
+                if field.eq_ignore_ascii_case("metadata") {
+                    line.metadata = MetadataField::read(&text, &mut values)?;
+                } else {
+                    values.unknown_fields.insert(field);
+                }
             }
 
             let name = SpaceName::new(space.or(line.space.as_deref()).unwrap_or("default"));
@@ -181,11 +193,6 @@ impl Store {
                 line.label = Some(label.map_or(id.clone(), |label| label.to_string()));
             }
 
-            for (field, unused) in [("id", &line.id), ("source_episodes", &line.source_episodes)] {
-                values
-                    .unknown_fields
-                    .extend(unused.as_ref().map(|_| field.into()));
-            }
             let observation = line
                 .into_observation(id)
                 .map_err(|what| values.error(what))?;
@@ -294,49 +301,55 @@ fn batch_at_start(positions: &[Position], bytes: u64) -> &[Position] {
     &positions[..positions.partition_point(|at| *at < end)]
 }
 
-impl TryFrom<Line> for CompleteLine {
-    type Error = String;
+impl Line {
+    /// Fills in the [`Aliases`] of the line `text`, and removes those that it uses from `deferred`.
+    /// Returns the pattern's id. Fails unless the line has a text, or episodes and a confidence.
+    fn complete(&mut self, text: &[u8], deferred: &mut BTreeSet<String>) -> Result<String, String> {
+        let has_pattern = self.pattern.is_some();
+        let mut aliases = Aliases::default();
+        if !(deferred.is_empty() || has_pattern && self.episodes.is_some()) {
+            match serde_json::from_slice(text) {
+                Ok(parsed) => aliases = parsed,
+                Err(error) if !has_pattern => return Err(error.to_string()),
+                Err(_) => {}
+            }
+        }
 
-    fn try_from(mut line: Line) -> Result<Self, String> {
-        let has_pattern = line.pattern.is_some();
-        let id = line.pattern.take();
-        let id = id.or_else(|| Some(take_if_valid::<Episode>(&mut line.id)?.into_id()));
-        let id = id.ok_or("missing field `pattern`")?;
-        if line.episodes.is_none() {
-            line.episodes = take_if_valid(&mut line.source_episodes);
-            // Earlier versions accept and ignore any value in a line with `pattern`.
-            if line.source_episodes.is_some() && !has_pattern {
+        let id = if let Some(id) = self.pattern.take() {
+            id
+        } else {
+            deferred.remove("id");
+            let id = aliases.id.and_then(|id| Episode::deserialize(id).ok());
+            id.ok_or("missing field `pattern`")?.into_id()
+        };
+        if let (None, Some(episodes)) = (&self.episodes, aliases.source_episodes) {
+            self.episodes = Vec::deserialize(episodes).ok();
+            if self.episodes.is_some() {
+                deferred.remove("source_episodes");
+            } else if !has_pattern {
+                // Earlier versions accept and ignore any value in a line with `pattern`.
                 return Err("`source_episodes` must be an array of strings or integers".into());
             }
         }
 
-        let field = match &line {
-            Line {
+        let field = match self {
+            Self {
                 text: None,
                 episodes: None,
                 ..
             } => "episodes",
-            Line {
+            Self {
                 text: None,
                 confidence: None,
                 ..
             } => "confidence",
-            _ => return Ok(Self(id, line)),
+            _ => return Ok(id),
         };
         Err(format!(
             "missing field `{field}` (required unless `text` is set)"
         ))
     }
-}
 
-/// Takes the value out of a field if it has the type `T`.
-fn take_if_valid<T: DeserializeOwned>(field: &mut Option<Value>) -> Option<T> {
-    let value = T::deserialize(field.as_ref()?).ok()?;
-    *field = None;
-    Some(value)
-}
-
-impl Line {
     fn into_observation(self, pattern: String) -> Result<Observation, String> {
         for ratio in [self.confidence, self.strength].into_iter().flatten() {
             // Tolerate rounding errors such as 1.0000001, but reject a value like 1.5, which

@@ -188,16 +188,17 @@ impl<'a> Values<'a> {
 
     /// Parses the value last returned by [`Values::next_value`]. Errors include the position.
     pub fn parse<T: DeserializeOwned>(&mut self, value: &[u8]) -> Result<T> {
-        self.parse_except(value, &[]).map(|(parsed, _)| parsed)
+        self.parse_except(value, &[], |parsed, _| Ok(parsed))
     }
 
-    /// Like [`Values::parse`], but does not report the `deferred` fields as unknown, because the
-    /// caller reads them separately. Also returns whether the value has any of them.
-    pub fn parse_except<T: DeserializeOwned>(
+    /// Like [`Values::parse`], but leaves the `deferred` fields to `finish`, which gets the names of
+    /// those that the value has. They do not count as unknown.
+    pub fn parse_except<T: DeserializeOwned, U>(
         &mut self,
         value: &[u8],
         deferred: &[&str],
-    ) -> Result<(T, bool)> {
+        finish: impl FnOnce(T, BTreeSet<String>) -> Result<U, String>,
+    ) -> Result<U> {
         let text = std::str::from_utf8(value)
             .map_err(|_| self.error("not valid UTF-8; save the file as UTF-8"))?;
         // In an array, the scanner includes the comma that follows a literal or a number.
@@ -205,19 +206,20 @@ impl<'a> Values<'a> {
 
         let mut reader = serde_json::Deserializer::from_str(text);
         let mut unknown = BTreeSet::new();
-        let mut has_deferred = false;
+        let mut present = BTreeSet::new();
         let read = serde_ignored::deserialize(&mut reader, |field| {
             let field = field.to_string();
             if deferred.contains(&field.as_str()) {
-                has_deferred = true;
+                present.insert(field);
             } else {
                 unknown.insert(field);
             }
         });
+        let read = read.and_then(|read| finish(read, present).map_err(serde::de::Error::custom));
         let value =
             read.map_err(|error| self.explain(&error, text, &unknown).with_source(error))?;
         self.unknown_fields.append(&mut unknown);
-        Ok((value, has_deferred))
+        Ok(value)
     }
 
     /// Converts a parse error into one with its position in the file and a hint at the cause.

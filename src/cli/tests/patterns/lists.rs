@@ -134,6 +134,7 @@ fn id_and_source_episodes_count_only_without_the_usual_fields() {
         "id,pattern,source_episodes,episodes,text\nx,7,y,ep-1,tea\n",
         r#"{"id": 7, "source_episodes": ["ep-1"], "text": "tea"}"#,
         r#"{"id": {}, "pattern": "7", "source_episodes": 1, "episodes": ["ep-1"], "text": "tea"}"#,
+        r#"{"id": 1, "id": 2, "pattern": "7", "episodes": ["ep-1"], "text": "tea"}"#,
     ] {
         let pattern = &load(content)[0];
         assert!(

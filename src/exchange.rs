@@ -28,6 +28,8 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant, SystemTime};
 
+#[doc(hidden)]
+pub use self::folder::FILES_MAX;
 use self::folder::{Folder, Name, Scan, SharedFile};
 use self::key::KeyFile;
 pub use self::key::{adopt_key, has_outdated_key, is_other_key, ordinary_key};

@@ -53,7 +53,11 @@ fn report(host: &Host, tenants: Range<usize>) {
     thread::scope(|scope| {
         for first in 0..REPORTING_THREADS {
             let share = tenants.clone().skip(first).step_by(REPORTING_THREADS);
-            scope.spawn(move || share.for_each(report_one));
+            scope.spawn(move || {
+                for tenant in share {
+                    report_one(tenant);
+                }
+            });
         }
     });
 }

@@ -38,7 +38,7 @@ const SUFFIX: &str = ".consilience";
 const UNFINISHED: (&str, &str) = ("~consilience-", ".tmp");
 /// The most files that a node reads, or lets a folder have. A space and its tombstones usually need
 /// far fewer than 16 together, because a file is merged with those of similar size.
-const FILES_MAX: usize = 16 * SPACES_MAX;
+pub const FILES_MAX: usize = 16 * SPACES_MAX;
 /// A folder with more files is crowded. Every poll lists them all, and earlier versions read at
 /// most 16,384.
 const FILES_CROWDED: usize = 4096;
@@ -268,7 +268,7 @@ pub struct Folder {
     /// Cache of the files that have already been authenticated in full.
     verified: BTreeMap<OsString, Arc<SharedFile>>,
     /// How many more files the folder can take.
-    room: AtomicUsize,
+    files_left: AtomicUsize,
 }
 
 /// The error for a folder that has as many files as a node reads.
@@ -291,7 +291,7 @@ impl Folder {
             own: Writer::default(),
             stopped: Arc::default(),
             verified: BTreeMap::new(),
-            room: AtomicUsize::new(FILES_MAX),
+            files_left: AtomicUsize::new(FILES_MAX),
         }
     }
 
@@ -357,11 +357,11 @@ impl Folder {
 
         let listing = self.list()?;
         scan.is_crowded = listing.len() > FILES_CROWDED;
-        *self.room.get_mut() = FILES_MAX.saturating_sub(listing.len());
+        *self.files_left.get_mut() = FILES_MAX.saturating_sub(listing.len());
         for (number, (name, size, modified)) in listing.into_iter().enumerate() {
             if number >= FILES_MAX || header_bytes > HEADERS_MAX {
                 // This node would take the unread files for missing, and write them again.
-                *self.room.get_mut() = 0;
+                *self.files_left.get_mut() = 0;
                 scan.is_truncated = true;
                 break;
             }
@@ -478,7 +478,7 @@ impl Folder {
         header: Header,
         write: impl FnOnce(&mut dyn Write) -> Result<bool>,
     ) -> Result<Option<SharedFile>> {
-        if self.room.load(Ordering::Relaxed) == 0 {
+        if self.files_left.load(Ordering::Relaxed) == 0 {
             return Err(over_limit().into());
         }
         let mut builder = tempfile::Builder::new();
@@ -511,7 +511,7 @@ impl Folder {
         let name = format!("{}-{:016x}{SUFFIX}", self.node, random()?);
         let metadata = file.as_file().metadata()?;
         platform::persist(file, &self.path.join(&name))?;
-        self.room.fetch_sub(1, Ordering::Relaxed);
+        self.files_left.fetch_sub(1, Ordering::Relaxed);
 
         let modified = metadata.modified()?;
         let file = FileInfo {

@@ -80,7 +80,9 @@ fn a_rolling_upgrade_and_downgrade_with_many_erased_tenants_loses_and_revives_no
     // The third node misses most erasures, and is the first to be upgraded.
     third.kill();
     let store = attach(a);
-    (6..ERASED).for_each(|number| erase(&store, number));
+    for number in 6..ERASED {
+        erase(&store, number);
+    }
     create(&store, "live", 0..LIVE, "likes tea");
     drop(store);
     wait(a);

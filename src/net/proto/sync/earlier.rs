@@ -141,14 +141,14 @@ impl Earlier {
         from.undelivered
             .retain(|space| !is_asked_for(space) && !listed.contains_key(*space));
 
-        let room = self.limit.spaces - listed.len();
-        let proposals = room.saturating_sub(asked_for.len());
-        let proposals = proposals.min(room / 2).max(reserve);
+        let capacity = self.limit.spaces - listed.len();
+        let proposals = capacity.saturating_sub(asked_for.len());
+        let proposals = proposals.min(capacity / 2).max(reserve);
         self.proposed.update(&from.undelivered, proposals, now);
-        let room = room - self.proposed.chosen().count();
-        self.accepted.update(&asked_for, room, now);
+        let capacity = capacity - self.proposed.chosen().count();
+        self.accepted.update(&asked_for, capacity, now);
 
-        let has_waiting = !from.undelivered.is_empty() || asked_for.len() > room;
+        let has_waiting = !from.undelivered.is_empty() || asked_for.len() > capacity;
         self.due = has_waiting.then_some(now + TURN / 10);
         for (queue, availability) in [
             (&self.proposed, Availability::Used),
@@ -214,7 +214,7 @@ impl Queue {
         self.expired.contains_key(space)
     }
 
-    /// Chooses up to `capacity` of the candidates. Those that wait equally long keep their order.
+    /// Chooses up to `room` of the candidates. Those that wait equally long keep their order.
     fn update(&mut self, candidates: &[&SpaceName], capacity: usize, now: Instant) {
         let mut previous = std::mem::take(&mut self.chosen);
         previous.retain(|space, began| {

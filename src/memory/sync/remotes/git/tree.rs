@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use consilience::exchange::FILES_MAX;
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
@@ -13,8 +14,6 @@ use crate::error::{Result, ensure};
 
 /// The largest blob, in bytes. Hosts start to complain at 50 MB.
 pub const PART_MAX: u64 = 32 * 1024 * 1024;
-/// The most files in a tree, which is as many as an exchange reads.
-const FILES_MAX: usize = 320_000;
 /// The most bytes in a tree. A small repository can list one blob any number of times.
 const BYTES_MAX: u64 = 8 * 1024 * 1024 * 1024;
 const NAME_MAX: usize = 64;

@@ -272,10 +272,10 @@ impl Spaces {
         if self.is_creating {
             return;
         }
-        let room = STORED_SPACES_MAX.saturating_sub(self.stored.len());
+        let capacity = STORED_SPACES_MAX.saturating_sub(self.stored.len());
         let mut batch = Vec::new();
         for (kind, space) in self.missing.iter().take(CREATED_MAX) {
-            if *kind != Missing::Needed && batch.len() >= room {
+            if *kind != Missing::Needed && batch.len() >= capacity {
                 break;
             }
             let tombstones = (*kind == Missing::Application).then(|| tombstone::space_of(space));

@@ -61,6 +61,19 @@
 //! and feeds do not store such a report. They never undo an overruled pattern. A report that
 //! returns is stored with only the new evidence. Whatever the verdict, an engine cannot add a
 //! retracted episode again, nor an erased, deleted or unmatched one to any pattern.
+//!
+//! # Limits
+//!
+//! - Survivors are recorded for up to 100 patterns in one removal, each with fewer than 100 similar
+//!   ones. Their episodes are recorded until the tombstone holds about 16,384 episodes. Beyond
+//!   that, a survivor keeps any retracted episode that an offline engine adds.
+//! - A deletion or an erasure can destroy a pattern's embedding while an offline engine adds
+//!   episodes to it. If the user removes such a pattern, feeds drop its episodes from all reports,
+//!   but any other episode can start the belief again. Beyond the limits on survivors, its
+//!   tombstone applies only to its own id.
+//! - If an offline engine adds an episode to a pattern whose embedding was erased, the removal of a
+//!   similar pattern hides that episode only if the removed pattern cited it.
+//! - An episode whose id has more than 250 bytes never counts as new evidence.
 
 mod content;
 mod coverage;

@@ -17,7 +17,7 @@ use super::spool::Spool;
 use super::values::Values;
 use super::{Loaded, count_changed};
 use crate::model::codec::key;
-use crate::model::{Change, Invalid, Key, Metadata, Pattern, SpaceName};
+use crate::model::{Change, EpisodeId, Invalid, Key, Metadata, Pattern, SpaceName};
 use crate::replica::Position;
 use crate::store::{Observation, Space, Store};
 use crate::writer::Result;
@@ -65,15 +65,20 @@ struct Line {
     metadata: Option<Metadata>,
 }
 
-/// The fields that stand in for `pattern` and `episodes`. Beside those, they are ignored whatever
-/// they hold and however often they occur, so they are parsed in a second pass.
-#[derive(Default, Deserialize)]
-struct Aliases {
+/// The field that stands in for `pattern`.
+#[derive(Deserialize)]
+struct IdField {
     id: Option<Value>,
-    source_episodes: Option<Value>,
 }
 
-/// The fields that [`Line`] leaves to a second pass.
+/// The field that stands in for `episodes`.
+#[derive(Deserialize)]
+struct SourceEpisodesField {
+    source_episodes: Option<Vec<Episode>>,
+}
+
+/// The fields that [`Line`] leaves to further passes. Other programs use these names for values of
+/// any kind, and even repeat them, which must not make an otherwise complete line fail.
 const DEFERRED: [&str; 4] = ["id", "source_episodes", "metadata", "Metadata"];
 
 #[derive(Deserialize)]
@@ -301,34 +306,47 @@ fn batch_at_start(positions: &[Position], bytes: u64) -> &[Position] {
     &positions[..positions.partition_point(|at| *at < end)]
 }
 
+fn read_id(text: &[u8]) -> Result<String, String> {
+    let IdField { id } = serde_json::from_slice(text).map_err(|error| error.to_string())?;
+    let id = Episode::deserialize(id.ok_or("missing field `pattern`")?);
+    Ok(id.or(Err("`id` must be a string or an integer"))?.into_id())
+}
+
+fn read_source_episodes(text: &[u8]) -> Result<Option<Vec<Episode>>, String> {
+    let Ok(SourceEpisodesField { source_episodes }) = serde_json::from_slice(text) else {
+        return Err("`source_episodes` must be an array of strings or integers, given once".into());
+    };
+    for episode in source_episodes.iter().flatten() {
+        if let Episode::Text(id) = episode {
+            EpisodeId::new(id).map_err(|error| format!("`source_episodes`: {error}"))?;
+        }
+    }
+    Ok(source_episodes)
+}
+
 impl Line {
-    /// Fills in the [`Aliases`] of the line `text`, and removes those that it uses from `deferred`.
-    /// Returns the pattern's id. Fails unless the line has a text, or episodes and a confidence.
+    /// Reads the fields of the line `text` that stand in for missing ones, and removes them from
+    /// `deferred`. Returns the pattern's id. Fails unless the line has a text, or episodes and a
+    /// confidence.
     fn complete(&mut self, text: &[u8], deferred: &mut BTreeSet<String>) -> Result<String, String> {
         let has_pattern = self.pattern.is_some();
-        let mut aliases = Aliases::default();
-        if !(deferred.is_empty() || has_pattern && self.episodes.is_some()) {
-            match serde_json::from_slice(text) {
-                Ok(parsed) => aliases = parsed,
-                Err(error) if !has_pattern => return Err(error.to_string()),
-                Err(_) => {}
-            }
+        let id = match self.pattern.take() {
+            Some(id) => id,
+            None => read_id(text)?,
+        };
+        if !has_pattern {
+            deferred.remove("id");
         }
 
-        let id = if let Some(id) = self.pattern.take() {
-            id
-        } else {
-            deferred.remove("id");
-            let id = aliases.id.and_then(|id| Episode::deserialize(id).ok());
-            id.ok_or("missing field `pattern`")?.into_id()
-        };
-        if let (None, Some(episodes)) = (&self.episodes, aliases.source_episodes) {
-            self.episodes = Vec::deserialize(episodes).ok();
-            if self.episodes.is_some() {
-                deferred.remove("source_episodes");
-            } else if !has_pattern {
-                // Earlier versions accept and ignore any value in a line with `pattern`.
-                return Err("`source_episodes` must be an array of strings or integers".into());
+        if self.episodes.is_none() && deferred.contains("source_episodes") {
+            match read_source_episodes(text) {
+                Ok(episodes) => {
+                    self.episodes = episodes;
+                    deferred.remove("source_episodes");
+                }
+                // Earlier versions load such a line, whatever the field holds.
+                Err(_) if has_pattern && self.text.is_some() => {}
+                Err(what) => return Err(what),
             }
         }
 

@@ -31,12 +31,13 @@ pub struct Load {
     /// Read the files as observations in JSON, CSV or TSV, even if they could be something else
     ///
     /// Without this option, observations are recognized by their content, except with --restore.
+    /// `id` can replace `pattern`, and `source_episodes` can replace `episodes`.
     ///
     /// A table is in UTF-8 or UTF-16, with a comma, a semicolon, a tab or | as its delimiter, and
-    /// has at most 256 MB and 1,048,576 rows. Its columns can have any order and letter case, and
-    /// `source_episodes` can replace `episodes`. Unknown columns, empty rows and a title above the
-    /// header are skipped. Rows with the same pattern add up, and an empty cell sets nothing. A row
-    /// that contradicts the previous ones is a further observation.
+    /// has at most 256 MB and 1,048,576 rows. Its columns can have any order and letter case.
+    /// Unknown columns, empty rows and a title above the header are skipped. Rows with the same
+    /// pattern add up, and an empty cell sets nothing. A row that contradicts the previous ones is
+    /// a further observation.
     ///
     /// A confidence or strength is written like 0.8, 0,8 or 80%, and metadata as a JSON object. A
     /// list is a JSON array, or has the form in which PostgreSQL, Python, numpy or DuckDB write it.

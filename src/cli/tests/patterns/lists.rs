@@ -135,6 +135,8 @@ fn id_and_source_episodes_count_only_without_the_usual_fields() {
         r#"{"id": 7, "source_episodes": ["ep-1"], "text": "tea"}"#,
         r#"{"id": {}, "pattern": "7", "source_episodes": 1, "episodes": ["ep-1"], "text": "tea"}"#,
         r#"{"id": 1, "id": 2, "pattern": "7", "episodes": ["ep-1"], "text": "tea"}"#,
+        r#"{"id": 1, "id": 2, "pattern": "7", "source_episodes": ["ep-1"], "text": "tea"}"#,
+        r#"{"id": 7, "episodes": ["ep-1"], "source_episodes": 1, "source_episodes": 2, "text": "a"}"#,
     ] {
         let pattern = &load(content)[0];
         assert!(
@@ -142,6 +144,10 @@ fn id_and_source_episodes_count_only_without_the_usual_fields() {
             "{content}"
         );
     }
+
+    // This loaded before the field had a meaning.
+    let invalid = r#"{"pattern": "7", "source_episodes": [""], "text": "tea"}"#;
+    assert_eq!(load(invalid)[0]["episodes"], json!([]));
 
     let folder = tempfile::tempdir().unwrap();
     let [store, file] = &["store", "file"].map(|name| folder.path().join(name));

@@ -57,7 +57,7 @@ impl Run<'_> {
         let mut ignored = IgnoredFields::new();
         let own_replica = space.store.incarnations()?.replica;
         let storing = Arc::new(());
-        let (changes, has_new_patterns) = space.with_beliefs(|patterns, belief_cache| {
+        let (changes, has_new_meanings) = space.with_beliefs(|patterns, belief_cache| {
             let related = belief_cache.filter.related(patterns, tombstone_index);
             let mut assignments = Assignments {
                 patterns,
@@ -86,23 +86,24 @@ impl Run<'_> {
             let changes = assignments.changes(own_replica, &belief_cache.groups);
             let mut written = changes.iter().map(Change::pattern);
             belief_cache.changed.extend(written.clone().cloned());
-            let has_new_patterns = written.any(|id| !patterns.contains_key(id));
-            (changes, has_new_patterns)
+            let may_gain_meaning = |id| patterns.get(id).is_none_or(|old| old.embedding.is_none());
+            let has_new_meanings = written.any(may_gain_meaning);
+            (changes, has_new_meanings)
         })?;
 
         // Readers hide a pattern that returns until its tombstone records the new evidence.
-        let has_new_evidence = self.flush_tombstone_updates()?;
+        let has_tombstone_updates = self.flush_tombstone_updates()?;
         let mut changes = changes.into_iter().peekable();
         while changes.peek().is_some() {
             self.apply_changes(changes.by_ref().take(BATCH_SIZE).collect())?;
         }
         drop(storing);
 
-        // A pattern that returns or is new gets the episodes and the embedding that its tombstones
-        // have kept. Otherwise it would lack them until the next report.
+        // A pattern that returns, or comes under a tombstone, gets the episodes and the embedding
+        // that its tombstones have kept. Otherwise they would be missing until the next report.
         let mut tombstones = self.state.tombstones.all().iter();
         let holds_evidence = tombstones.any(|entry| !entry.record.reported.is_empty());
-        if holds_evidence && (has_new_evidence || has_new_patterns) {
+        if holds_evidence && (has_tombstone_updates || has_new_meanings) {
             self.reconcile()?;
         }
         Ok(ignored)

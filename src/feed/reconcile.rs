@@ -2,7 +2,8 @@
 //!
 //! An engine can write to a pattern before its node learns of a removal. Readers of beliefs do not
 //! see such writes. Before each report, a feed adds them to the old evidence of the tombstone and
-//! undoes them. It also restores suppressed evidence once a tombstone no longer applies.
+//! undoes them. It also restores suppressed evidence once a tombstone no longer applies, so it
+//! reconciles again after a report that may have let a pattern return.
 //!
 //! A space and its tombstones sync separately, so an undo can arrive before the matching tombstone
 //! update. Until the update arrives, the author can count its own old episodes as new, and what a

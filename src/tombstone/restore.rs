@@ -34,8 +34,10 @@ impl TombstoneIndex {
     }
 
     /// Builds the changes that restore suppressed evidence to patterns that were written again
-    /// manually, and deactivates their tombstones. `now` is in milliseconds since the Unix epoch,
-    /// and `nonce` is a random number.
+    /// manually, or whose tombstones are inactive, and deactivates their tombstones. One of the
+    /// `suspects` does not get the old evidence of the tombstones that count against it.
+    ///
+    /// `now` is in milliseconds since the Unix epoch, and `nonce` is a random number.
     pub fn restore_rewritten(
         &mut self,
         related: &Related,
@@ -62,7 +64,6 @@ impl TombstoneIndex {
                         .iter()
                         .any(|pattern| pattern.episodes.contains(episode))
             });
-            // What one removal no longer holds back can be the old evidence of another.
             if let Some(suspect) = suspects.get(&pattern.id)
                 && !missing.is_empty()
             {

@@ -214,7 +214,7 @@ impl Queue {
         self.expired.contains_key(space)
     }
 
-    /// Chooses up to `room` of the candidates. Those that wait equally long keep their order.
+    /// Chooses up to `capacity` of the candidates. Those that wait equally long keep their order.
     fn update(&mut self, candidates: &[&SpaceName], capacity: usize, now: Instant) {
         let mut previous = std::mem::take(&mut self.chosen);
         previous.retain(|space, began| {

@@ -358,3 +358,25 @@ fn a_quote_also_finds_the_belief_whose_member_has_it() {
         ],
     );
 }
+
+#[test]
+fn a_compaction_removes_a_deleted_episode_that_an_unfinished_catch_up_has_fetched() {
+    run(
+        300_336_647,
+        &[
+            (0, 1, Learn(0)),
+            (2, 1, Learn(0)),
+            (2, 0, Learn(1)),
+            (2, 0, FillDisk(100)),
+            (2, 0, FillDisk(1521)),
+            (2, 0, Compact),
+            (0, 0, Learn(0)),
+            (1, 1, Pull(0)),
+            (1, 0, FillDisk(729)),
+            (1, 0, Pull(2)),
+            (1, 0, FillDisk(3025)),
+            (1, 0, ForgetMany(44)),
+            (1, 1, Compact),
+        ],
+    );
+}

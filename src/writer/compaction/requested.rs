@@ -33,14 +33,13 @@ enum Request {
 }
 
 impl Request {
-    /// Whether the states that a catch-up of this space has fetched must be discarded.
-    fn erases(&self, space: &SpaceName) -> bool {
-        matches!(self, Self::Erasure(is_erased) if is_erased(space))
-    }
-
-    /// Whether the data that readers have derived from this space must be discarded.
+    /// Whether the copies of this space's data must be discarded, because they may hold what has
+    /// been removed: the states that a catch-up has fetched, and what readers have derived.
     fn resets(&self, space: &SpaceName) -> bool {
-        matches!(self, Self::Compaction) || self.erases(space)
+        match self {
+            Self::Compaction => true,
+            Self::Erasure(is_erased) => is_erased(space),
+        }
     }
 }
 
@@ -64,8 +63,8 @@ impl Writer {
         self.rewrite()
     }
 
-    /// Like [`Writer::compact`], but also discards what catch-ups have fetched for some spaces. Any
-    /// peer can cause an erasure at any time, so this keeps text whose expiry is not confirmed.
+    /// Like [`Writer::compact`], but keeps what catch-ups have fetched for other spaces. Any peer
+    /// can cause an erasure at any time, so this also keeps text whose expiry is not confirmed.
     pub fn compact_for_erasure(
         &self,
         is_erased: impl Fn(&SpaceName) -> bool + Send + Sync + 'static,
@@ -179,17 +178,15 @@ impl WriterThread {
     fn begin_request(&mut self, request: &Request, span: Span) -> Result<Position> {
         let mut size = self.live_size();
         for (name, replica) in &self.replicas {
-            if !request.erases(name) {
+            if !request.resets(name) {
                 size = size + replica.fetched_size();
             }
         }
         self.check_space_for(size)?;
 
         for (name, replica) in &mut self.replicas {
-            if request.erases(name) {
-                replica.drop_fetched()?;
-            }
             if request.resets(name) {
+                replica.drop_fetched()?;
                 self.touched_spaces.insert(name.clone());
                 replica.storage().mark_changed();
             }

@@ -152,8 +152,11 @@ impl Drop for Eraser {
 impl Files {
     /// The caller must hold `cleaning`.
     fn carry_out(&self, review: &Review) -> Result<()> {
-        if review.is_due() {
-            self.retractor.before_rewrite();
+        // The requests that are due concern other data, so they need not wait for a retraction.
+        if review.is_due()
+            && let Err(error) = self.retractor.before_rewrite()
+        {
+            tracing::warn!(%error, "the rewritten log may keep deleted episodes");
         }
         review.carry_out(&mut &self.writer, |writer, cleanup| {
             match cleanup {

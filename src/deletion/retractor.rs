@@ -72,37 +72,36 @@ impl Retractor {
     /// Loads the latest deletions of a space, and retracts them if `mode` allows that. A failure to
     /// retract is only logged, so that the store stays readable.
     pub(super) fn before_read(&self, space: &SpaceName, mode: ReadMode) -> Result<()> {
-        let Some(watched) = self.watched(space) else {
+        let Some(watched) = self.load(space, mode)? else {
             return Ok(());
+        };
+        let mut progress = lock(&watched.progress);
+        let is_recent = |at| (at..at + RETRY_DELAY).contains(&environment::now());
+        if !progress.failed_at.is_some_and(is_recent) {
+            let _ = progress.attempt(&watched, &self.writer);
+        }
+        Ok(())
+    }
+
+    /// Loads the latest deletions of a space. Returns `None` if it has none, or if they cannot be
+    /// retracted in this `mode`.
+    fn load(&self, space: &SpaceName, mode: ReadMode) -> Result<Option<Arc<Watched>>> {
+        let Some(watched) = self.watched(space) else {
+            return Ok(None);
         };
         let header = match watched.sentinels.load(&self.writer) {
             // The read fails too, unless it can be finished while the store closes.
-            Err(error) if error.is_about_a_drop() || error.is_store_closed() => return Ok(()),
+            Err(error) if error.is_about_a_drop() || error.is_store_closed() => return Ok(None),
             header => header?,
         };
         let has_work = header.has_deletions || header.erased_at().is_some();
         if !has_work || mode == ReadMode::Passive || self.is_read_only {
-            return Ok(());
+            return Ok(None);
         }
         if watched.is_main && header.erased_at().is_some() {
             lock(&self.erased_spaces).insert(space.clone(), watched.clone());
         }
-
-        let mut progress = lock(&watched.progress);
-        if matches!(progress.failed_at, Some(at) if (at..at + RETRY_DELAY).contains(&environment::now()))
-        {
-            return Ok(());
-        }
-        match progress.update(&watched, &self.writer) {
-            Ok(()) => progress.failed_at = None,
-            Err(error) if error.is_about_a_drop() || error.is_store_closed() => {}
-            Err(error) => {
-                if progress.failed_at.replace(environment::now()).is_none() {
-                    tracing::warn!(%space, %error, "cannot retract deleted episodes yet");
-                }
-            }
-        }
-        Ok(())
+        Ok(Some(watched))
     }
 
     /// Whether the last retraction in a space has failed, and a later read has to repeat it.
@@ -126,13 +125,19 @@ impl Retractor {
         spaces
     }
 
-    /// Prepares all spaces for a rewrite of the log, which copies whatever is still stored.
-    pub fn before_rewrite(&self) {
+    /// Prepares all spaces for a rewrite of the log, which copies whatever is still stored. Tries
+    /// every space, even one whose retraction has just failed, and returns the first error.
+    pub fn before_rewrite(&self) -> Result<()> {
+        let retract = |space: &SpaceName| match self.load(space, ReadMode::MayWrite)? {
+            Some(watched) => lock(&watched.progress).attempt(&watched, &self.writer),
+            None => Ok(()),
+        };
+        let mut result = Ok(());
         for space in self.writer.spaces() {
-            if let Err(error) = self.before_read(&space, ReadMode::MayWrite) {
-                tracing::warn!(%space, %error, "cannot read the deleted episodes");
-            }
+            let what = || format!("cannot retract the deleted episodes of space {space}");
+            result = result.and(retract(&space).map_err(|error| error.context(&what())));
         }
+        result
     }
 
     /// See [`Maintenance::retract_episodes`](crate::Maintenance::retract_episodes).
@@ -238,6 +243,22 @@ impl Retractor {
 }
 
 impl Progress {
+    /// Like [`Progress::update`], but records a failure, and logs the first of a series.
+    fn attempt(&mut self, watched: &Watched, writer: &Writer) -> Result<()> {
+        match self.update(watched, writer) {
+            Ok(()) => self.failed_at = None,
+            Err(error) if error.is_about_a_drop() || error.is_store_closed() => {}
+            Err(error) => {
+                if self.failed_at.replace(environment::now()).is_none() {
+                    let space = &watched.space;
+                    tracing::warn!(%space, %error, "cannot retract deleted episodes yet");
+                }
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
     fn update(&mut self, watched: &Watched, writer: &Writer) -> Result<()> {
         let header = watched.sentinels.load(writer)?;
         let time = header.erased_at().filter(|_| watched.is_main);

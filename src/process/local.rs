@@ -279,9 +279,16 @@ impl Local {
 
     /// Compacts the log, and deletes the search indexes, which may contain removed terms.
     pub fn compact(&self) -> Result<()> {
-        self.retractor.before_rewrite();
+        let retracted = self.retractor.before_rewrite();
         self.writer.compact()?;
         self.search.clear(|_| true);
+
+        // The log still has deleted episodes, but a full disk may have room for their retraction now.
+        if retracted.is_err() {
+            self.retractor.before_rewrite()?;
+            self.writer.compact()?;
+            self.search.clear(|_| true);
+        }
         Ok(())
     }
 

@@ -79,10 +79,12 @@ impl Maintenance<'_> {
         crate::directory::repair(directory.as_ref())
     }
 
-    /// Rewrites the store without obsolete data. Reads and writes continue while it runs.
+    /// Rewrites the store without obsolete data. Reads and writes continue while it runs, but an
+    /// unfinished catch-up with a peer starts over.
     ///
     /// Afterwards the files on this node hold no data of patterns removed before the call, except
     /// for tombstones, the state of each [`Feed`](crate::Feed), and the [`Trash`](crate::Trash).
+    /// Frees space but fails if [deleted episodes](Self::retract_episodes) cannot be removed yet.
     pub fn compact(&self) -> Result<()> {
         self.expire_in_earlier_version()?;
         self.store.call(&Call::compact())

@@ -260,7 +260,8 @@ impl Cluster {
     fn compact(&self, number: usize) -> Result<(), Error> {
         let node = &self.nodes[number];
         node.store().maintenance().compact()?;
-        if !node.is_failing() && !self.has_damage {
+        // After a crash, the files no longer change.
+        if node.machine().changes_left != Some(0) && !self.has_damage {
             for tenant in 0..TENANTS.len() {
                 check_compacted(node, tenant, &self.oracle, &self.promises[number]);
             }

@@ -7,12 +7,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use consilience::platform::environment::{self, Environment};
 
 use super::*;
+use crate::support::files::log_files;
 use crate::support::tenant;
 
 #[derive(Default)]
 struct Machine {
     has_upkeep: AtomicBool,
     is_stalled: AtomicBool,
+    /// Whether the next change of the log finds the disk full.
+    is_full_once: AtomicBool,
     stalled_syncs: AtomicUsize,
 }
 
@@ -30,6 +33,13 @@ impl Environment for Machine {
             self.stalled_syncs.fetch_add(1, SeqCst);
             until(|| !self.is_stalled.load(SeqCst));
         }
+    }
+
+    fn before_log_change(&self, _bytes: usize) -> std::io::Result<()> {
+        if self.is_full_once.swap(false, SeqCst) {
+            return Err(std::io::ErrorKind::StorageFull.into());
+        }
+        Ok(())
     }
 
     fn allows_upkeep(&self) -> bool {
@@ -149,6 +159,36 @@ fn a_cached_view_hides_a_deletion_that_is_retracted_only_later() {
     let name = "s".try_into().unwrap();
     until(|| here.writer().unwrap().all_ids(&name).unwrap().len() == 3);
     assert!(!shown(&tenant).contains("secret"));
+}
+
+#[test]
+fn a_compaction_removes_a_deleted_episode_whose_retraction_has_failed() {
+    let machine = Machine::enter();
+    for fails_in_a_read in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let [here, peer] = [Store::open(&folder), Store::in_memory()].map(Result::unwrap);
+        let space = here.space("s").unwrap();
+        let _tenant = tenant(&space);
+        space.cite("p", ["kept", "secret"]).unwrap();
+        peer.maintenance()
+            .retract_episodes("s", ["secret"])
+            .unwrap();
+        sync(&here, &peer);
+        // This write makes the synced events durable.
+        here.space("other").unwrap().cite("p", ["e"]).unwrap();
+
+        machine.is_full_once.store(true, SeqCst);
+        if fails_in_a_read {
+            assert_eq!(space.get("p").unwrap().unwrap().episodes.len(), 1);
+            assert!(!machine.is_full_once.load(SeqCst));
+        }
+        here.maintenance().compact().unwrap();
+        for file in log_files(folder.path()) {
+            let bytes = std::fs::read(file).unwrap();
+            let has_secret = String::from_utf8_lossy(&bytes).contains("secret");
+            assert!(!has_secret, "fails in a read: {fails_in_a_read}");
+        }
+    }
 }
 
 #[test]

@@ -380,3 +380,40 @@ fn a_compaction_removes_a_deleted_episode_that_an_unfinished_catch_up_has_fetche
         ],
     );
 }
+
+#[test]
+fn a_pattern_without_episodes_disappears_with_the_last_episode_of_its_continuation() {
+    run(
+        300_336_996,
+        &[
+            (0, 0, Overhear(44)),
+            (0, 1, WriteNote(0)),
+            (0, 1, Pull(2)),
+            (0, 0, FillDisk(81)),
+            (0, 0, Retract(27)),
+            (0, 0, Learn(0)),
+            (0, 1, WriteNote(1)),
+            (0, 0, LoseIndex),
+            (0, 1, WriteNote(0)),
+            (0, 0, Learn(0)),
+            (0, 0, RestoreTenant(53)),
+            (0, 0, WriteNote(0)),
+            (0, 0, Learn(0)),
+            (0, 1, Pull(2)),
+            (0, 0, WriteNote(1)),
+            (0, 0, LoseIndex),
+            (0, 0, WriteNote(1)),
+            (0, 0, Retract(37)),
+            (0, 0, FillDisk(324)),
+            (0, 0, RestoreTenant(46)),
+            (0, 1, Retract(59)),
+            (0, 0, WriteNote(0)),
+            (0, 0, Overhear(13)),
+            (0, 0, ForgetMany(31)),
+            (0, 0, ForgetMany(8)),
+            (1, 0, Retract(9)),
+            (0, 0, LoseIndex),
+            (0, 0, Retract(41)),
+        ],
+    );
+}

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::sentinels::{Sentinels, changed};
 use crate::deletion::continuations::find_continuations;
-use crate::model::{Change, EpisodeId, Pattern, PatternId, Quote, SpaceName};
+use crate::model::{Change, EpisodeId, Part, Pattern, PatternId, Quote, SpaceName};
 use crate::search::Search;
 use crate::storage::Detail;
 use crate::tombstone::{Erased, is_sentinel, space_of};
@@ -101,11 +101,7 @@ impl Deletions {
         self.covered = self.erased.clone();
         self.looked_up = 0;
 
-        if std::mem::take(&mut self.has_stale_unindexed) {
-            for id in &self.unindexed {
-                self.queued.entry(id.clone()).or_insert(Detail::FewEpisodes);
-            }
-        }
+        self.queue_unindexed();
         let is_main = self.sentinels.space == space_of(&self.space);
         let mut retractions = Vec::new();
         for (id, &detail) in &self.queued {
@@ -146,6 +142,22 @@ impl Deletions {
     fn queue(&mut self, ids: impl IntoIterator<Item = PatternId>) {
         let whole = ids.into_iter().map(|id| (id, Detail::Episodes));
         self.queued.extend(whole);
+    }
+
+    /// Queues the `unindexed` patterns that need another check. A pattern without episodes also
+    /// needs one after a change to a continuation, which may have held the last episode.
+    fn queue_unindexed(&mut self) {
+        let are_all_stale = std::mem::take(&mut self.has_stale_unindexed);
+        let continuations = self.queued.keys().filter_map(Part::of_continuation);
+        let series: BTreeSet<_> = continuations.map(|part| part.series).collect();
+        if !are_all_stale && series.is_empty() {
+            return;
+        }
+        for id in &self.unindexed {
+            if are_all_stale || series.contains(&Part::of(id).series) {
+                self.queued.entry(id.clone()).or_insert(Detail::FewEpisodes);
+            }
+        }
     }
 
     /// Queues the patterns with an episode that another node has deleted since the last check.

@@ -275,8 +275,11 @@ impl Assignments<'_> {
         }
 
         let mut id = new.pattern.clone();
-        let has_embedding = |stored: &Arc<Pattern>| stored.embedding.is_some();
-        if self.patterns.get(&id).is_some_and(has_embedding) || self.by_pattern.contains_key(&id) {
+        // The stored pattern may be this one, hidden only until this report lets it return.
+        let is_other = |stored: &Arc<Pattern>| {
+            stored.embedding.is_some() && (against.is_none() || stored.meaning() != Some(embedding))
+        };
+        if self.patterns.get(&id).is_some_and(is_other) || self.by_pattern.contains_key(&id) {
             // The id is taken by a pattern with a different meaning, so derive a new one.
             let suffix = digest(&encode(&new.description)).to_string();
             id = PatternId::new(&with_suffix(id.as_str(), &suffix[..8])).ok()?;

@@ -553,3 +553,14 @@ fn a_restored_tombstone_does_not_return_the_old_evidence_of_another_removal() {
     assert_eq!(c.report([rain("q", 10..15)]), 0);
     assert_eq!(c.beliefs(), [5]);
 }
+
+#[test]
+fn a_hidden_pattern_returns_under_its_own_id() {
+    let [a, b] = removal_while_offline(true, "q");
+    a.pull(&b);
+    assert_eq!(a.beliefs(), NONE);
+
+    a.report([rain("q", 200..230)]);
+    assert_eq!(a.beliefs(), [41]);
+    assert_eq!(a.space.len().unwrap(), 1);
+}

@@ -68,12 +68,22 @@ pub fn check_reads(
     let reads = all_reads(node, tenant, &space)?;
     let beliefs = node.host().tenant(TENANTS[tenant])?.beliefs();
     let promises = oracle.binding(promises, tenant);
-    assert_kept(node, oracle, &promises, &beliefs, &reads);
 
-    // A tenant serves nothing until it can undo the writes that its erasure covers.
+    // A tenant serves nothing until it can undo the writes that its erasure covers. The promises
+    // then apply to what is stored.
     if is_erased && node.may_have_failed() && beliefs.is_empty() {
+        let is_kept = |promise: &Promise| matches!(promise, Promise::Kept | Promise::CitedAgain);
+        let (kept, others): (Promises, _) = promises
+            .into_iter()
+            .partition(|(promise, _)| is_kept(promise));
+        for (_, episode) in kept {
+            let is_stored = !space.query().citing(id_of(episode)).ids()?.is_empty();
+            assert!(is_stored, "{node}: episode {episode} is not stored");
+        }
+        assert_kept(node, oracle, &others, &beliefs, &reads);
         return Ok(());
     }
+    assert_kept(node, oracle, &promises, &beliefs, &reads);
 
     // A note is its own belief.
     for topic in 0..TOPICS {

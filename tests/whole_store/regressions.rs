@@ -417,3 +417,77 @@ fn a_pattern_without_episodes_disappears_with_the_last_episode_of_its_continuati
         ],
     );
 }
+
+#[test]
+fn reports_settle_after_one_has_confirmed_the_pattern_of_another_node() {
+    run(
+        8_000_754,
+        &[
+            (0, 0, Learn(0)),
+            (2, 0, Pull(0)),
+            (2, 0, Learn(0)),
+            (2, 0, Forget(59)),
+            (2, 0, Learn(0)),
+            (2, 0, Overhear(56)),
+            (2, 0, Learn(0)),
+            (2, 0, Pull(1)),
+            (1, 0, Overhear(8)),
+            (1, 0, Learn(1)),
+            (2, 0, Restart),
+            (2, 0, Pull(1)),
+            (2, 0, RemoveBelief(0)),
+            (2, 0, Learn(1)),
+            (2, 0, Pull(1)),
+            (0, 0, Learn(1)),
+            (0, 0, Check),
+            (0, 0, Overhear(51)),
+            (0, 0, Overhear(30)),
+            (0, 0, Pull(2)),
+            (0, 0, RemoveBelief(1)),
+            (0, 0, Restart),
+            (0, 0, Learn(0)),
+            (0, 0, Learn(0)),
+            (0, 0, Overhear(26)),
+            (0, 0, Learn(0)),
+            (0, 0, Learn(0)),
+            (0, 0, Overhear(25)),
+            (2, 0, Forget(57)),
+            (2, 0, Forget(23)),
+            (0, 0, Forget(36)),
+            (1, 0, Forget(0)),
+            (1, 0, Restart),
+            (1, 0, Learn(0)),
+            (1, 0, Learn(0)),
+            (1, 0, Learn(1)),
+            (1, 0, Overhear(27)),
+            (1, 0, Learn(0)),
+            (0, 0, Restart),
+            (0, 0, Overhear(19)),
+            (0, 0, Learn(0)),
+            (0, 0, Overhear(23)),
+            (0, 0, Restart),
+            (0, 0, Pull(2)),
+            (0, 0, Pull(1)),
+            (0, 0, Forget(47)),
+            (0, 0, Overhear(54)),
+            (0, 0, Learn(0)),
+        ],
+    );
+}
+
+#[test]
+fn a_tenant_whose_erasure_a_crash_interrupts_still_stores_a_manual_write() {
+    run(
+        8_000_834,
+        &[
+            (1, 0, Learn(0)),
+            (0, 0, Learn(0)),
+            (2, 0, Pull(1)),
+            (2, 0, EraseTenant),
+            (0, 0, WriteNote(0)),
+            (0, 1, Pull(2)),
+            (0, 0, Crash(2)),
+            (0, 0, Check),
+        ],
+    );
+}

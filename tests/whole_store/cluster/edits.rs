@@ -1,6 +1,7 @@
 //! The writes of engines and users. A deletion waives promises before it begins, because it may
 //! take effect even if it fails.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -145,7 +146,25 @@ impl Cluster {
             return Ok(());
         }
         if self.step.is_multiple_of(4) && !self.has_damage {
-            let again = engine.report(run, describe)?;
+            let served = || {
+                let evidence = |belief: &Arc<BeliefSummary>| {
+                    let episodes: BTreeSet<_> = belief.episodes().cloned().collect();
+                    (belief.embedding().is_empty(), episodes)
+                };
+                engine
+                    .beliefs()
+                    .iter()
+                    .map(evidence)
+                    .collect::<BTreeSet<_>>()
+            };
+            let before = served();
+            let mut again = engine.report(run.clone(), describe)?;
+            // A report that confirms another node's pattern does not count that pattern's episodes
+            // yet, so the next one can raise the weight of the opinion.
+            let has_removals = self.removals.keys().any(|(other, _)| *other == tenant);
+            if again.changed > 0 && has_removals && served() == before {
+                again = engine.report(run, describe)?;
+            }
             assert_eq!(
                 again.changed, 0,
                 "{}: a repeated report writes",

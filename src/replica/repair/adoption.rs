@@ -8,7 +8,8 @@
 //! keeps the entries missing from this state, and a damaged peer can regain them from a stale one.
 //! Equal version vectors with different roots would later be repaired by a union, which undoes the
 //! removal everywhere. So a marked replica repeats, as new events, the removals that it is sure of
-//! and that a peer with all its events has missed.
+//! and that a peer with all its events has missed. That comes too late if the peer compares roots
+//! with a third replica first, and never comes if a third replica clears the marker first.
 //!
 //! Earlier versions record no bound. If one adopts the marker, or compacts the store afterwards,
 //! all events of the space are in doubt.

@@ -432,8 +432,11 @@ fn the_log_keeps_its_bound_during_a_slow_catch_up() {
         }
     }
 
+    // The fetched states count as live, and only an erasure in no space keeps them all.
+    let copy = Node::open(node.copy());
+    copy.writer.compact_for_erasure(|_| false).unwrap();
     let peak = node.disk.state().peak;
-    assert!(peak <= bound(node.compacted_size()), "{peak}");
+    assert!(peak <= bound(copy.disk.size()), "{peak}");
     let root = peer.root().unwrap();
     let pull = move |replica: &mut SpaceReplica| replica.pull_from(&mut peer);
     node.writer.run(&space(0), pull).unwrap();

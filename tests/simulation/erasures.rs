@@ -47,3 +47,8 @@ fn planted_bugs_bring_erased_markers_back() {
 fn a_space_that_is_added_and_dropped_after_an_erasure_leaves_no_marker() {
     erasure::run(153_698_038).unwrap();
 }
+
+#[test]
+fn a_peer_that_learns_of_a_fork_during_a_catch_up_sends_no_erased_marker() {
+    erasure::run(300_339_415).unwrap();
+}

@@ -58,6 +58,8 @@ pub struct Server {
     client: Versions,
     /// The forked actors that the client knows.
     forks: BTreeSet<Actor>,
+    /// How many forked actors this replica knew at the start of the current pull.
+    forks_at_start: Option<usize>,
     /// Whether the client has sent a check, and so can describe its version vector again cheaply.
     uses_checks: bool,
     /// The rows behind the last `Buckets` response, until the client's `Pull` arrives.
@@ -124,6 +126,7 @@ impl Server {
             _ => {}
         }
 
+        let starts_pull = matches!(request, Request::Check { .. } | Request::Pull { .. });
         let last = match request {
             Request::Versions(_) => return Ok(()),
             // Some patterns are ahead of the version vector.
@@ -154,6 +157,9 @@ impl Server {
                 self.finish(replica, since, patterns, may_abridge)?
             }
         };
+        if starts_pull {
+            self.forks_at_start = Some(replica.forks.len());
+        }
         self.pending.last = Some(last);
         Ok(())
     }
@@ -181,6 +187,14 @@ impl Server {
             }
         }
 
+        // A new fork has renamed dots. The client would not recognize the entries that it has
+        // removed, and would log them even if they were erased.
+        let has_new_fork =
+            matches!(self.forks_at_start, Some(known) if known < replica.forks.len());
+        if has_new_fork && !self.pending.states.is_empty() {
+            self.pending = PendingResponse::default();
+            return Ok(Some(Response::Busy));
+        }
         if let Some(states) = self.next_states(replica)? {
             return Ok(Some(states));
         }

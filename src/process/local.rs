@@ -283,7 +283,7 @@ impl Local {
         self.writer.compact()?;
         self.search.clear(|_| true);
 
-        // The log still has deleted episodes, but a full disk may have room for their retraction now.
+        // The log still has deleted episodes. The freed disk space may allow their retraction.
         if retracted.is_err() {
             self.retractor.before_rewrite()?;
             self.writer.compact()?;

@@ -309,8 +309,8 @@ impl Cluster<'_> {
     /// when the call started. If no peer is connected, waits for one first.
     ///
     /// The barrier restarts every 30 seconds, and then also covers the changes made since. Fails
-    /// with [`ErrorKind::Timeout`] after `timeout`, which is also the result if a peer has no room
-    /// for a space.
+    /// with [`ErrorKind::Timeout`] after `timeout`, which is also the result if a peer has reached
+    /// its limit on spaces.
     pub fn wait(&self, timeout: Duration) -> Result<()> {
         let start = Instant::now();
         loop {

@@ -191,8 +191,8 @@ impl<'a> Values<'a> {
         self.parse_except(value, &[], |parsed, _| Ok(parsed))
     }
 
-    /// Like [`Values::parse`], but leaves the `deferred` fields to `finish`, which gets the names of
-    /// those that the value has. They do not count as unknown.
+    /// Like [`Values::parse`], but leaves the `deferred` fields to `finish`, which gets the names
+    /// of those that the value has. They do not count as unknown.
     pub fn parse_except<T: DeserializeOwned, U>(
         &mut self,
         value: &[u8],

@@ -7,8 +7,8 @@
 //! This node does the same while its live spaces fit. It **accepts** the spaces that the neighbor
 //! lists as used, by listing them too. It marks them as unused, so that they do not count as
 //! proposals in turn. It also **proposes** the spaces that the neighbor may be missing, until they
-//! are **delivered**: a pull has found the replicas equal. Proposals take at most half of the room,
-//! so that two nodes with different ones cannot block each other.
+//! are **delivered**: a pull has found the replicas equal. Proposals take at most half of the free
+//! slots, so that two nodes with different ones cannot block each other.
 //!
 //! Live spaces fill any room that is left. A long hello makes the neighbor's barriers ask this node
 //! whether a space is missing.

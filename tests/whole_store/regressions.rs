@@ -491,3 +491,23 @@ fn a_tenant_whose_erasure_a_crash_interrupts_still_stores_a_manual_write() {
         ],
     );
 }
+
+#[test]
+fn a_snapshot_whose_events_were_in_a_lost_file_can_be_dumped_and_loaded() {
+    run(
+        9_100_458,
+        &[
+            (0, 0, FillDisk(3249)),
+            (0, 1, RemoveBelief(0)),
+            (0, 0, WriteNote(0)),
+            (0, 1, FillDisk(2401)),
+            (0, 0, WriteNote(0)),
+            (0, 0, Forget(7)),
+            (0, 0, Crash(6)),
+            (1, 0, RemoveBelief(0)),
+            (0, 1, Pull(1)),
+            (0, 1, Compact),
+            (0, 0, LoseLogFileAndIndex(29)),
+        ],
+    );
+}

@@ -6,11 +6,13 @@
 
 use std::io;
 
+use crdts::{CmRDT, CvRDT};
+
 use super::{Batch, DAMAGED_LOG, Replica};
 use crate::model::{Event, SpaceName, Versions};
 use crate::replica::error::Result;
 use crate::replica::rules::Rule;
-use crate::replica::storage::{Position, Record, Storage};
+use crate::replica::storage::{IndexChange, Position, Record, State, Storage};
 
 /// The events that the damaged records so far may have held.
 enum Affected {
@@ -50,6 +52,13 @@ impl<S: Storage + ?Sized> Replica<S> {
                 {
                     affected = Affected::Any;
                 }
+                if let Record::Snapshot {
+                    state: Some(state), ..
+                } = &*record
+                    && !matches!(affected, Affected::None)
+                {
+                    self.include_events_of(state)?;
+                }
                 self.apply_record(&record, position..next)?;
             } else if !self.storage.is_missing_tail(position) {
                 affected = match self.storage.versions_after(position)? {
@@ -82,6 +91,23 @@ impl<S: Storage + ?Sized> Replica<S> {
     fn is_next(&self, event: &Event) -> bool {
         event.dot.counter == self.versions.get(&event.dot.actor) + 1
             && event.removes.keys().all(|dot| self.has_applied(dot))
+    }
+
+    /// Advances the version vector to the entries of a snapshot, whose events may have been lost.
+    /// A removal only applies to entries that the vector includes.
+    fn include_events_of(&mut self, state: &State) -> Result<()> {
+        let mut new = Versions::new();
+        for (dot, _) in state.entries.iter() {
+            if !self.has_applied(dot) {
+                new.apply(dot.clone().into());
+            }
+        }
+        if new.is_empty() {
+            return Ok(());
+        }
+
+        self.versions.merge(new.clone());
+        self.change_index(vec![IndexChange::Versions(new)])
     }
 
     fn mark_affected(&mut self, affected: &Affected, rows: &mut Batch) {

@@ -139,9 +139,6 @@ fn degree_limits(own: NodeKey, side: Side, sides: &Sides) -> DegreeLimits {
     let others: usize = own_sides.iter().filter_map(|side| sides.get(side)).sum();
     let group_size = 1 + others;
 
-    // Keys are uniform, so this selects about `BRIDGES` nodes without coordination.
-    let is_bridge = own / (BRIDGES as u64) < NodeKey::MAX / group_size.max(BRIDGES) as u64;
-
     let (target, max) = if side == Side::Unrelated {
         (UNRELATED_DEGREE_TARGET, UNRELATED_DEGREE_MAX)
     } else {
@@ -151,9 +148,18 @@ fn degree_limits(own: NodeKey, side: Side, sides: &Sides) -> DegreeLimits {
         (BRIDGE_DEGREE_TARGET, BRIDGE_DEGREE_MAX.max(share))
     };
     DegreeLimits {
-        target: if is_bridge { target } else { 0 },
+        target: if is_bridge(own, group_size) {
+            target
+        } else {
+            0
+        },
         max,
     }
+}
+
+/// Keys are uniform, so this selects about [`BRIDGES`] nodes of a group without coordination.
+fn is_bridge(key: NodeKey, group_size: usize) -> bool {
+    key / (BRIDGES as u64) < NodeKey::MAX / group_size.max(BRIDGES) as u64
 }
 
 /// Decides whether to dial beyond the target degree. Call this once a second.
@@ -179,7 +185,7 @@ pub fn plan(
     mut random: impl FnMut(usize) -> usize,
 ) -> Plan {
     let mut plan = Plan::default();
-    for side in sides.keys().copied() {
+    for (&side, &nodes) in sides {
         let limits = degree_limits(own, side, sides);
         let mut linked: Vec<_> = neighbors.iter().filter(|node| node.side == side).collect();
         let (mut healthy, mut suspect): (Vec<&Candidate>, Vec<&Candidate>) = candidates
@@ -198,10 +204,16 @@ pub fn plan(
             }
         }
 
+        // A bridge would replace its link, so other nodes of its group are dropped first. With
+        // several far zones, `nodes` exceeds the size of a group, and only some bridges are known.
+        let is_spare = |node: &Neighbor| {
+            matches!(side, Side::Far | Side::Other(_)) && !is_bridge(node.key, nodes)
+        };
+
         // Dropping the neighbors with the highest degree evens out the graph. A neighbor at or
         // below the target would only open another link. Unrelated ones are dropped regardless, to
         // make room for partners.
-        linked.sort_by_cached_key(|node| (node.connections, random(usize::MAX)));
+        linked.sort_by_cached_key(|node| (is_spare(node), node.connections, random(usize::MAX)));
         let surplus = linked
             .iter()
             .skip(limits.max)
@@ -295,6 +307,18 @@ mod tests {
         assert_eq!(opened, [1, 1, 2, 2, 3]);
         let keys = (0..1000).map(|number| NodeKey::MAX / 1000 * number);
         assert_eq!(keys.filter(|key| !open(*key).is_empty()).count(), BRIDGES);
+    }
+
+    #[test]
+    fn a_full_node_keeps_the_links_that_bridges_would_replace() {
+        for side in [Far, Other(1)] {
+            let sides = [(Near, 99), (side, 100)].into();
+            let mut linked = [neighbors(8, Near), neighbors(7, side)].concat();
+            // This neighbor has the lowest degree, but is no bridge.
+            linked[8].key = NodeKey::MAX;
+            let plan = plan(BRIDGE, &linked, &[], &sides, None, |_| 0);
+            assert_eq!(plan.close, [NodeKey::MAX]);
+        }
     }
 
     #[test]

@@ -47,7 +47,7 @@ const EVENTS_MAX: u64 = 1 << 16;
 /// Delivers each frame both as a request and as a response, with each protocol. The replica must
 /// handle or reject it, and remain consistent.
 pub fn frames(input: &[u8]) {
-    for protocol in [Protocol::V7, Protocol::V8] {
+    for protocol in [Protocol::V7, Protocol::V8, Protocol::V9] {
         frames_of(protocol, input);
     }
 }

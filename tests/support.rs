@@ -226,7 +226,7 @@ pub struct Link {
 
 impl Default for Link {
     fn default() -> Self {
-        Self::new(Protocol::V8)
+        Self::new(Protocol::V9)
     }
 }
 

@@ -26,7 +26,7 @@ pub fn pull(to: &Store, from: &Store, space: &SpaceName, responses_max: usize) -
 
     let mut server = Server::default();
     let (mut next, mut client) = to.run(space, |replica| {
-        let mut client = Client::new(Protocol::V8);
+        let mut client = Client::new(Protocol::V9);
         Ok((client.pull(replica)?, client))
     })?;
     for _ in 0..responses_max {

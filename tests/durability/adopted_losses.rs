@@ -113,6 +113,25 @@ fn an_adopter_passes_its_removals_on() {
 }
 
 #[test]
+fn a_catch_up_from_an_adopter_applies_its_removals_and_keeps_what_it_has_lost() {
+    let mut nodes = cluster(REMOVER);
+    // The peer has every event that the adopter doubts, so it takes no marker.
+    nodes[DAMAGED].replica.accept_loss().unwrap();
+    pull(&mut nodes, AWAY, DAMAGED);
+    nodes[REMOVER].remove("kept");
+    nodes[REMOVER].remove("later");
+    nodes[REMOVER].replica.rewrite_log().unwrap();
+
+    pull(&mut nodes, AWAY, REMOVER);
+    assert!(!nodes[AWAY].replica.has_damaged_log());
+    assert!(!nodes[AWAY].has("kept"));
+    assert!(
+        nodes[AWAY].has("later"),
+        "it may be lost instead of removed"
+    );
+}
+
+#[test]
 fn an_accepted_loss_does_not_return_from_an_adopter() {
     let mut nodes = cluster(REMOVER);
     nodes[AWAY].cite("unsent");

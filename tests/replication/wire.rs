@@ -125,6 +125,7 @@ fn requests() -> Vec<Request> {
             patterns: vec![key],
             may_abridge: true,
         },
+        Request::Doubtful,
     ]
 }
 
@@ -194,6 +195,7 @@ fn responses() -> Vec<Response> {
             }),
             omitted_bytes: 300,
         },
+        Response::Doubtful(Some([(Actor(5), 2..300)].into())),
     ]
 }
 

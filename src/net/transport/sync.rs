@@ -91,10 +91,10 @@ impl Version {
 
     /// The messages of its pulls.
     pub fn protocol(self) -> Protocol {
-        if self.0 >= 8 {
-            Protocol::V8
-        } else {
-            Protocol::V7
+        match self.0 {
+            ..=7 => Protocol::V7,
+            8 => Protocol::V8,
+            9.. => Protocol::V9,
         }
     }
 

@@ -29,7 +29,7 @@ use crate::model::codec::{FRAME_MAX, content_digest};
 use crate::model::merkle::{Prefix, Tree};
 use crate::model::{Actor, Content, Digest, Dot, Event, Key, PatternId, Versions};
 use crate::replica::error::{Error, Result};
-use crate::replica::repair::adoption::MissedRemovals;
+use crate::replica::repair::adoption::{DoubtfulEvents, MissedRemovals};
 use crate::replica::rules::Rule;
 use crate::replica::state::{AnyReplica, DAMAGED_LOG, includes};
 use crate::replica::storage::{CatchUp, EventHashes, Position, Record, State, Theirs};
@@ -48,6 +48,7 @@ type MissingContents = BTreeMap<Digest, PatternId>;
 pub(super) struct CatchUpClient {
     /// Prevents the replica from starting a second catch-up while this one exists.
     _lock: Arc<()>,
+    protocol: Protocol,
     /// The local Merkle tree at the start of the catch-up, overlaid with previously fetched states.
     tree: Tree,
     /// The peer detected silent corruption: equal version vectors but different roots.
@@ -101,6 +102,8 @@ enum PendingRequest {
     /// `Finish`, which returns the peer's version vector with the matching states and hashes.
     #[default]
     Versions,
+    /// `Doubtful`, which follows a `Finish` if the peer has lost records.
+    Doubtful,
 }
 
 impl CatchUpClient {
@@ -114,6 +117,7 @@ impl CatchUpClient {
         replica.catch_up = Arc::downgrade(&lock);
         let mut client = Self {
             _lock: lock,
+            protocol,
             tree: replica.tree()?.clone(),
             is_damaged,
             may_abridge: protocol >= Protocol::V8 && !is_damaged && replica.lost.is_empty(),
@@ -186,7 +190,14 @@ impl CatchUpClient {
             }
             (PendingRequest::Versions, Response::Finished { has_lost_records }) => {
                 self.result.has_lost_records = has_lost_records;
-                return self.record_result(replica, peer);
+                if has_lost_records && self.protocol >= Protocol::V9 {
+                    self.requested = PendingRequest::Doubtful;
+                    return Ok(Next::Send(vec![Request::Doubtful]));
+                }
+                return self.record_result(replica, peer, None);
+            }
+            (PendingRequest::Doubtful, Response::Doubtful(events)) => {
+                return self.record_result(replica, peer, events);
             }
             (PendingRequest::Versions, Response::Again(position)) => {
                 self.repetitions += 1;
@@ -550,7 +561,12 @@ impl CatchUpClient {
 
     /// Commits the catch-up by writing the `CatchUp` record, which starts the merge. The peer read
     /// its final states and its version vector atomically.
-    fn record_result(&mut self, replica: &mut AnyReplica, peer: &mut Peer) -> Result<Next> {
+    fn record_result(
+        &mut self,
+        replica: &mut AnyReplica,
+        peer: &mut Peer,
+        doubtful: Option<DoubtfulEvents>,
+    ) -> Result<Next> {
         // After a failed write, the replica may have been reopened without some fetched states.
         let has_all_states = self
             .result
@@ -607,6 +623,10 @@ impl CatchUpClient {
             // With different version vectors, a merge would treat the entries missing on the
             // damaged side as removed.
             return Ok(Next::Done(Outcome::Busy));
+        }
+
+        if let Some(doubtful) = doubtful {
+            replica.repeat_removals_of_peer(&self.result, &doubtful)?;
         }
 
         let mut removed = Vec::new();

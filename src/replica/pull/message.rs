@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::merkle::Prefix;
 use crate::model::{Actor, Content, Digest, Dot, Hash4, Key};
 use crate::replica::error::Error;
+use crate::replica::repair::adoption::DoubtfulEvents;
 use crate::replica::storage::{EventHashes, Position, State};
 
 /// A peer sent a response that does not belong to the last request.
@@ -34,6 +35,8 @@ pub enum Protocol {
     V7,
     /// Also checks, pulls without a root, and abridged states.
     V8,
+    /// Also the events that a peer with lost records doubts.
+    V9,
 }
 
 /// One actor's entry in a version vector. A row with zero events marks a forked actor.
@@ -132,6 +135,10 @@ pub enum Request {
         #[serde(default, skip_serializing_if = "Not::not")]
         may_abridge: bool,
     },
+    /// Asks which events the server doubted when it last answered `Finish`. Needs [`Protocol::V9`].
+    /// Response: `Doubtful`.
+    #[serde(rename = "d")]
+    Doubtful,
 }
 
 impl Request {
@@ -139,6 +146,7 @@ impl Request {
     #[cfg(feature = "net")]
     pub fn protocol(&self) -> Protocol {
         match self {
+            Self::Doubtful => Protocol::V9,
             Self::Check { .. }
             | Self::Pull { root: None, .. }
             | Self::FetchAbridged(_)
@@ -254,6 +262,10 @@ pub enum Response {
     /// `Finish` with this position.
     #[serde(rename = "a")]
     Again(Position),
+    /// The events whose entries the server may have lost, or `None` if it knows no bound that fits
+    /// in a message. It has removed any other entry that it has applied and does not have.
+    #[serde(rename = "l")]
+    Doubtful(Option<DoubtfulEvents>),
 }
 
 impl Response {

@@ -23,9 +23,10 @@ use crate::model::codec::{EVENT_MAX, FRAME_MAX, encode};
 use crate::model::merkle::Prefix;
 use crate::model::{Actor, Content, Digest, Dot, Entries, Hash4, Key, Versions};
 use crate::replica::error::{Error, Result, unless_damaged};
+use crate::replica::repair::adoption::DoubtfulEvents;
 use crate::replica::rules::Rule;
 use crate::replica::state::{AnyReplica, DAMAGED_LOG, includes};
-use crate::replica::storage::{EventHashes, Places, Position, Record, State, Stored};
+use crate::replica::storage::{EventHashes, Lost, Places, Position, Record, State, Stored};
 
 /// Limit on how many more rows a peer's version vector may have than the local one. That many rows
 /// take about 23 MB.
@@ -70,6 +71,8 @@ pub struct Server {
     pub(in crate::replica) unchecked: BTreeMap<Actor, Hash4>,
     /// The position of the last `Again`, and how many there were in a row.
     again: (Position, u32),
+    /// The answer to [`Request::Doubtful`], which must match the states of the last `Finish`.
+    doubtful: Option<DoubtfulEvents>,
     pending: PendingResponse,
     /// The [generation](crate::replica::Storage::generation) of the replica that this server reads
     /// from.
@@ -156,6 +159,7 @@ impl Server {
                 self.find_forks(replica)?;
                 self.finish(replica, since, patterns, may_abridge)?
             }
+            Request::Doubtful => Response::Doubtful(self.doubtful.take()),
         };
         if starts_pull {
             self.forks_at_start = Some(replica.forks.len());
@@ -462,6 +466,8 @@ impl Server {
 
         let marker = replica.lost.get(&DAMAGED_LOG);
         let has_lost_records = matches!(marker, Some(lost) if lost.concerns(&self.client));
+        self.doubtful = marker.and_then(Lost::bounded_doubt);
+        self.doubtful.take_if(|events| events.len() > LIST_MAX);
         Ok(Response::Finished { has_lost_records })
     }
 

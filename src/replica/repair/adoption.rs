@@ -4,12 +4,11 @@
 //! that were new to it, so it **adopts** the marker `DAMAGED_LOG`. Its own data is intact: if it
 //! is missing an entry of any other event, that entry was removed. [`Lost::intact`] is the bound.
 //!
-//! The protocol only says whether a replica is marked. A peer that merges a marked state therefore
-//! keeps the entries missing from this state, and a damaged peer can regain them from a stale one.
-//! Equal version vectors with different roots would later be repaired by a union, which undoes the
-//! removal everywhere. So a marked replica repeats, as new events, the removals that it is sure of
-//! and that a peer with all its events has missed. That comes too late if the peer compares roots
-//! with a third replica first, and never comes if a third replica clears the marker first.
+//! A merge of a marked state keeps the entries that are missing from it, and a damaged peer can
+//! regain entries from a stale one. Equal version vectors with different roots would later be
+//! repaired by a union, which undoes the removal everywhere. So the removals that an adopter is
+//! sure of are repeated as new events: by a peer that catches up from the adopter and is told the
+//! bound, and by the adopter when a peer with all its events has missed them.
 //!
 //! Earlier versions record no bound. If one adopts the marker, or compacts the store afterwards,
 //! all events of the space are in doubt.
@@ -20,13 +19,20 @@ use std::sync::Arc;
 
 use crdts::CmRDT;
 
-use crate::model::{Actor, Dot, Parts, PatternId, Planned, Versions};
+use crate::model::{Actor, Dot, Entries, Parts, PatternId, Planned, Versions};
 use crate::replica::error::Result;
 use crate::replica::state::{Batch, DAMAGED_LOG, Replica};
-use crate::replica::storage::{Lost, Storage};
+use crate::replica::storage::{CatchUp, Lost, Storage, Theirs};
 
 /// The entries of each pattern that a peer has sent, and that this replica has removed.
 pub(in crate::replica) type MissedRemovals = BTreeMap<PatternId, Vec<Dot>>;
+
+/// For each actor, the events with counters in `start + 1..=end`, whose effects may be missing.
+pub type DoubtfulEvents = BTreeMap<Actor, Range<u64>>;
+
+fn contains(events: &Range<u64>, dot: &Dot) -> bool {
+    events.start < dot.counter && dot.counter <= events.end
+}
 
 impl Lost {
     /// The events of an actor whose effects may be missing have the counters `start + 1..=end`.
@@ -44,8 +50,14 @@ impl Lost {
 
     /// Whether the entry of this event may be missing although it was never removed.
     pub(in crate::replica) fn may_lack(&self, dot: &Dot) -> bool {
-        let events = self.doubtful(dot.actor);
-        events.start < dot.counter && dot.counter <= events.end
+        contains(&self.doubtful(dot.actor), dot)
+    }
+
+    /// The doubtful events of an adopted marker. Returns `None` for a loss of the replica's own.
+    pub(in crate::replica) fn bounded_doubt(&self) -> Option<DoubtfulEvents> {
+        self.intact.as_ref()?;
+        let ranges = self.doubtful_ranges();
+        Some(ranges.map(|(actor, events)| (*actor, events)).collect())
     }
 
     /// Whether `versions` has all events whose effects may be missing.
@@ -98,10 +110,47 @@ impl<S: Storage + ?Sized> Replica<S> {
             // A damaged log can have a removal without the event that it refers to.
             let own = self.entries(&pattern)?;
             dots.retain(|dot| self.has_applied(dot) && own.get(dot).is_none());
-            if !dots.is_empty() {
-                let removes = dots.into_iter().map(|dot| (dot, Parts::All)).collect();
-                self.write_plan(&pattern, Planned::removing(removes), false)?;
-            }
+            self.write_removal(&pattern, dots)?;
+        }
+        Ok(())
+    }
+
+    /// Writes events that remove the entries which a marked peer has certainly removed, and which
+    /// the merge of `catch_up` would keep.
+    pub(in crate::replica) fn repeat_removals_of_peer(
+        &mut self,
+        catch_up: &CatchUp,
+        doubtful: &DoubtfulEvents,
+    ) -> Result<()> {
+        let is_certain = |dot: &Dot| {
+            catch_up.versions.get(&dot.actor) >= dot.counter
+                && !matches!(doubtful.get(&dot.actor), Some(events) if contains(events, dot))
+        };
+
+        for (key, theirs) in &catch_up.patterns {
+            let Some(own) = self.stored(key)? else {
+                continue;
+            };
+            let theirs = match theirs {
+                Theirs::Nothing => Entries::default(),
+                Theirs::Fetched(position) => match self.state_at(*position)? {
+                    Some(state) => state.entries,
+                    None => continue,
+                },
+                Theirs::Lost => continue,
+            };
+
+            let dots = own.entries.iter().map(|(dot, _)| dot);
+            let removed = dots.filter(|dot| theirs.get(dot).is_none() && is_certain(dot));
+            self.write_removal(&own.pattern, removed.cloned().collect())?;
+        }
+        Ok(())
+    }
+
+    fn write_removal(&mut self, pattern: &PatternId, dots: Vec<Dot>) -> Result<()> {
+        if !dots.is_empty() {
+            let removes = dots.into_iter().map(|dot| (dot, Parts::All)).collect();
+            self.write_plan(pattern, Planned::removing(removes), false)?;
         }
         Ok(())
     }

@@ -57,7 +57,7 @@ impl<M: Medium> Cluster<M> {
         let protocol = if is_earlier {
             Protocol::V7
         } else {
-            Protocol::V8
+            Protocol::V9
         };
         let new_link = || Link {
             number: self.scheduled,

@@ -92,7 +92,7 @@ impl History {
             node,
             peer,
             space: space.clone(),
-            client: Client::new(Protocol::V8),
+            client: Client::new(Protocol::V9),
             server: Server::default(),
             in_flight: None,
         })

@@ -5,9 +5,12 @@ mod model;
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
+use consilience::model::SpaceName;
+use consilience::storage::SpaceReplica;
 use consilience::{Observation, Space, Store};
 
 use crate::store::drops::contains;
+use crate::support::pattern;
 
 fn space() -> Space {
     Store::in_memory().unwrap().space("s").unwrap()
@@ -126,8 +129,8 @@ fn an_erasure_from_the_future_blocks_only_what_came_before_its_arrival() {
     assert_eq!((report.before_erasure, report.changed), (2, 1));
 }
 
-#[test]
-fn a_belief_keeps_its_description_while_a_continuation_has_episodes() {
+/// Returns a space with the belief `rain`, which has a continuation, and the belief's episodes.
+fn continued_belief() -> (Space, Vec<String>) {
     let space = space();
     let episodes: Vec<_> = (0..16_400).map(|number| number.to_string()).collect();
     let found = |count: usize| {
@@ -138,7 +141,29 @@ fn a_belief_keeps_its_description_while_a_continuation_has_episodes() {
         assert!(report(&space, &[found(count)]).refused.is_empty());
     }
     assert_eq!(space.len().unwrap(), 2);
+    (space, episodes)
+}
 
+#[test]
+fn a_belief_keeps_its_description_while_a_continuation_is_lost() {
+    let (space, _) = continued_belief();
+    let ids = space.query().ids().unwrap();
+    let continuation = ids.into_iter().find(|id| id != "rain").unwrap();
+    let first = space.get("rain").unwrap().unwrap().episodes;
+    let name = SpaceName::new("s").unwrap();
+    let writer = space.store().writer().unwrap();
+    let lose = move |replica: &mut SpaceReplica| replica.lose(replica.key(&continuation));
+    writer.run(&name, lose).unwrap();
+
+    let maintenance = space.store().maintenance();
+    maintenance.retract_episodes("s", first).unwrap();
+    let stored = writer.get(&name, &pattern("rain")).unwrap();
+    assert!(stored.unwrap().embedding.is_some());
+}
+
+#[test]
+fn a_belief_keeps_its_description_while_a_continuation_has_episodes() {
+    let (space, episodes) = continued_belief();
     let maintenance = space.store().maintenance();
     let first = space.get("rain").unwrap().unwrap().episodes;
     maintenance.retract_episodes("s", first).unwrap();

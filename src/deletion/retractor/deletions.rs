@@ -12,7 +12,7 @@ use crate::model::{Change, EpisodeId, Part, Pattern, PatternId, Quote, SpaceName
 use crate::search::Search;
 use crate::storage::Detail;
 use crate::tombstone::{Erased, is_sentinel, space_of};
-use crate::writer::{Cursor, Result, Writer, random};
+use crate::writer::{Cursor, ErrorKind, Result, Writer, random};
 
 pub struct Deletions {
     space: SpaceName,
@@ -208,16 +208,29 @@ pub fn must_disappear(
         return Ok(false);
     }
 
+    match has_live_continuation(&pattern.id, erased, space, writer) {
+        // A repair may restore the episodes of a damaged part.
+        Err(error) if error.kind() == ErrorKind::Damaged => Ok(false),
+        result => Ok(!result?),
+    }
+}
+
+/// Whether a later part of a pattern has an episode that is not deleted.
+fn has_live_continuation(
+    first: &PatternId,
+    erased: &Erased,
+    space: &SpaceName,
+    writer: &Writer,
+) -> Result<bool> {
     let exists = |id: &PatternId| -> Result<bool> {
-        Ok(writer.get_readable(space, id)?.is_some()
-            || writer.get_readable(&space_of(space), id)?.is_some())
+        Ok(writer.get(space, id)?.is_some() || writer.get(&space_of(space), id)?.is_some())
     };
-    for id in find_continuations(std::slice::from_ref(&pattern.id), exists)? {
-        if let Some(part) = writer.get_readable(space, &id)?
+    for id in find_continuations(std::slice::from_ref(first), exists)? {
+        if let Some(part) = writer.get(space, &id)?
             && part.any_episode(|episode| !erased.is_deleted(episode))
         {
-            return Ok(false);
+            return Ok(true);
         }
     }
-    Ok(true)
+    Ok(false)
 }

@@ -216,8 +216,9 @@ pub fn plan(
         linked.sort_by_cached_key(|node| (is_spare(node), node.connections, random(usize::MAX)));
         let surplus = linked
             .iter()
-            .skip(limits.max)
-            .filter(|node| node.connections > DEGREE_TARGET || side == Side::Unrelated);
+            .rev()
+            .filter(|node| node.connections > DEGREE_TARGET || side == Side::Unrelated)
+            .take(linked.len().saturating_sub(limits.max));
         plan.close.extend(surplus.map(|node| node.key));
     }
 
@@ -285,7 +286,7 @@ mod tests {
         }
         assert_eq!(
             plan(&neighbors(12, Near)).close,
-            [11, 12],
+            [12, 11],
             "the highest degrees"
         );
 
@@ -316,8 +317,11 @@ mod tests {
             let mut linked = [neighbors(8, Near), neighbors(7, side)].concat();
             // This neighbor has the lowest degree, but is no bridge.
             linked[8].key = NodeKey::MAX;
-            let plan = plan(BRIDGE, &linked, &[], &sides, None, |_| 0);
-            assert_eq!(plan.close, [NodeKey::MAX]);
+            let close = |linked: &[_]| plan(BRIDGE, linked, &[], &sides, None, |_| 0).close;
+            assert_eq!(close(&linked), [NodeKey::MAX]);
+
+            linked[8].connections = DEGREE_TARGET;
+            assert_eq!(close(&linked), [7], "the limit holds all the same");
         }
     }
 

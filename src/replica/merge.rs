@@ -61,11 +61,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Starts merging the `CatchUp` record at this log position.
     pub(super) fn start_merge(&mut self, catch_up: &CatchUp, position: Position) -> Result<Batch> {
         self.merge_all()?;
-        // Retire the local actor if the peer has events of it that this process has forgotten.
-        let is_known = |own: &Actor| catch_up.versions.get(own) <= self.versions.get(own);
-        self.actor = self
-            .actor
-            .filter(|own| is_known(own) && is_known(&own.engine_actor()));
+        self.retire_actor_if_behind(&catch_up.versions);
 
         debug_assert!(
             !self.is_merging() && self.merge_record.is_none(),
@@ -85,6 +81,15 @@ impl<S: Storage + ?Sized> Replica<S> {
             }
         }
         Ok(rows)
+    }
+
+    /// Retires the local actor if a peer has events of it that this process has forgotten. A write
+    /// would otherwise reuse their dots.
+    pub(super) fn retire_actor_if_behind(&mut self, theirs: &Versions) {
+        let is_known = |own: &Actor| theirs.get(own) <= self.versions.get(own);
+        self.actor = self
+            .actor
+            .filter(|own| is_known(own) && is_known(&own.engine_actor()));
     }
 
     /// Runs the merge in progress, if any, to completion.

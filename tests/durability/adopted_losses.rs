@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use consilience::model::{Change, ReplicaId, SpaceName};
+use consilience::model::{Change, Dot, ReplicaId, SpaceName};
 use consilience::replica::Replica;
 use consilience::sim::Random;
 use consilience::storage::{
@@ -129,6 +129,24 @@ fn a_catch_up_from_an_adopter_applies_its_removals_and_keeps_what_it_has_lost() 
         nodes[AWAY].has("later"),
         "it may be lost instead of removed"
     );
+}
+
+#[test]
+fn a_repeated_removal_does_not_reuse_the_dot_of_a_forgotten_write() {
+    let mut nodes = cluster(REMOVER);
+    pull(&mut nodes, DAMAGED, AWAY);
+    nodes[DAMAGED].replica.accept_loss().unwrap();
+    pull(&mut nodes, AWAY, DAMAGED);
+
+    // To the adopter, this looks as if it had been rolled back to before one of its own writes.
+    let actor = nodes[REMOVER].replica.next_actor(false);
+    let counter = nodes[REMOVER].replica.versions().get(&actor);
+    nodes[AWAY].replica.reuse_actor(&Dot { actor, counter });
+    nodes[AWAY].cite("forgotten");
+    nodes[AWAY].replica.rewrite_log().unwrap();
+
+    pull(&mut nodes, REMOVER, AWAY);
+    assert!(nodes[REMOVER].has("forgotten") && !nodes[REMOVER].has("erased"));
 }
 
 #[test]

@@ -197,7 +197,7 @@ impl CatchUpClient {
                 return self.record_result(replica, peer, None);
             }
             (PendingRequest::Doubtful, Response::Doubtful(events)) => {
-                return self.record_result(replica, peer, events);
+                return self.record_result(replica, peer, events.as_ref());
             }
             (PendingRequest::Versions, Response::Again(position)) => {
                 self.repetitions += 1;
@@ -515,7 +515,7 @@ impl CatchUpClient {
         }
         for ((digest, pattern), content) in requested.into_iter().zip(received) {
             match content.filter(|content| content_digest(&pattern, content) == digest) {
-                // An erasure has discarded the state since the request was sent.
+                // A compaction has discarded the state since the request was sent.
                 Some(_) if !replica.fetched.contains_key(&replica.key(&pattern)) => {}
                 Some(content) => {
                     replica.record(Record::Contents(pattern, vec![content]))?;
@@ -565,9 +565,9 @@ impl CatchUpClient {
         &mut self,
         replica: &mut AnyReplica,
         peer: &mut Peer,
-        doubtful: Option<DoubtfulEvents>,
+        doubtful: Option<&DoubtfulEvents>,
     ) -> Result<Next> {
-        // After a failed write, the replica may have been reopened without some fetched states.
+        // A failed write or a requested compaction may have discarded fetched states.
         let has_all_states = self
             .result
             .patterns
@@ -579,7 +579,7 @@ impl CatchUpClient {
                     .is_some_and(|fetched| fetched.position == *at),
                 Theirs::Nothing | Theirs::Lost => true,
             });
-        // Compaction preserves fetched states, but not the hashes received since the last request.
+        // No compaction preserves the hashes received since the last request.
         if self.requested_at < replica.retained_from() || !has_all_states {
             return Ok(Next::Done(Outcome::Busy));
         }
@@ -615,6 +615,7 @@ impl CatchUpClient {
             _ => {}
         }
         if peer_has_all {
+            replica.retire_actor_if_behind(&self.result.versions);
             replica.repeat_removals(std::mem::take(&mut self.missed_removals))?;
         }
 
@@ -625,10 +626,23 @@ impl CatchUpClient {
             return Ok(Next::Done(Outcome::Busy));
         }
 
-        if let Some(doubtful) = doubtful {
-            replica.repeat_removals_of_peer(&self.result, &doubtful)?;
+        let removed_by_peer = match doubtful {
+            Some(doubtful) => replica.removals_of_peer(&self.result, doubtful)?,
+            None => MissedRemovals::new(),
+        };
+        peer.fetched_patterns += self.commit(replica, keeps_both)?;
+        if !removed_by_peer.is_empty() {
+            // The merge comes first, because it brings the entries that have replaced some of them.
+            replica.merge_all()?;
+            replica.write_removals(removed_by_peer)?;
         }
+        Ok(Next::Done(Outcome::Merging {
+            was_damaged: self.is_damaged,
+        }))
+    }
 
+    /// Writes the `CatchUp` record, and returns the number of fetched patterns.
+    fn commit(&mut self, replica: &mut AnyReplica, keeps_both: bool) -> Result<u64> {
         let mut removed = Vec::new();
         let mut fetched = 0;
         for (key, theirs) in &self.result.patterns {
@@ -640,16 +654,14 @@ impl CatchUpClient {
                 Theirs::Lost => {}
             }
         }
+
         let result = CatchUp {
             removed,
             keeps_both,
             ..std::mem::take(&mut self.result)
         };
         replica.record(Record::CatchUp(result))?;
-        peer.fetched_patterns += fetched;
-        Ok(Next::Done(Outcome::Merging {
-            was_damaged: self.is_damaged,
-        }))
+        Ok(fetched)
     }
 
     /// Finds actors whose history differs at the peer.

@@ -204,8 +204,8 @@ pub enum Response {
         /// The version vectors are equal but the Merkle roots differ.
         is_damaged: bool,
     },
-    /// The server is merging, has compacted its log, knows different forks, or hit a damaged
-    /// record. The client should retry later.
+    /// The server is merging, has compacted its log, knows different or new forks, or hit a
+    /// damaged record. The client should retry later.
     #[serde(rename = "b")]
     Busy,
     /// The answer to a `Compare`.
@@ -262,8 +262,9 @@ pub enum Response {
     /// `Finish` with this position.
     #[serde(rename = "a")]
     Again(Position),
-    /// The events whose entries the server may have lost, or `None` if it knows no bound that fits
-    /// in a message. It has removed any other entry that it has applied and does not have.
+    /// The events whose entries the server may have lost. It has removed any other entry that it
+    /// has applied and does not have. `None` puts all events in doubt, because the server's own log
+    /// is damaged, or the list would be too long for a message.
     #[serde(rename = "l")]
     Doubtful(Option<DoubtfulEvents>),
 }

@@ -132,6 +132,7 @@ impl Server {
         let starts_pull = matches!(request, Request::Check { .. } | Request::Pull { .. });
         let last = match request {
             Request::Versions(_) => return Ok(()),
+            Request::Doubtful => Response::Doubtful(self.doubtful.take()),
             // Some patterns are ahead of the version vector.
             _ if replica.is_merging() => Response::Busy,
             Request::Check { versions, root } => self.check(replica, versions, root)?,
@@ -159,7 +160,6 @@ impl Server {
                 self.find_forks(replica)?;
                 self.finish(replica, since, patterns, may_abridge)?
             }
-            Request::Doubtful => Response::Doubtful(self.doubtful.take()),
         };
         if starts_pull {
             self.forks_at_start = Some(replica.forks.len());

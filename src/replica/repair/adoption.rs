@@ -7,8 +7,12 @@
 //! A merge of a marked state keeps the entries that are missing from it, and a damaged peer can
 //! regain entries from a stale one. Equal version vectors with different roots would later be
 //! repaired by a union, which undoes the removal everywhere. So the removals that an adopter is
-//! sure of are repeated as new events: by a peer that catches up from the adopter and is told the
-//! bound, and by the adopter when a peer with all its events has missed them.
+//! sure of are repeated as new events, which also reach any other replica that has missed them:
+//!
+//! - by a peer that catches up from the adopter, if the protocol can tell it the bound;
+//! - by the adopter, when it catches up from a peer that has all its events.
+//!
+//! Neither happens if a third replica clears the marker first.
 //!
 //! Earlier versions record no bound. If one adopts the marker, or compacts the store afterwards,
 //! all events of the space are in doubt.
@@ -24,7 +28,7 @@ use crate::replica::error::Result;
 use crate::replica::state::{Batch, DAMAGED_LOG, Replica};
 use crate::replica::storage::{CatchUp, Lost, Storage, Theirs};
 
-/// The entries of each pattern that a peer has sent, and that this replica has removed.
+/// The entries of each pattern that one of two replicas still has, and the other has removed.
 pub(in crate::replica) type MissedRemovals = BTreeMap<PatternId, Vec<Dot>>;
 
 /// For each actor, the events with counters in `start + 1..=end`, whose effects may be missing.
@@ -105,28 +109,28 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// Writes events that remove entries which this replica has already removed.
-    pub(in crate::replica) fn repeat_removals(&mut self, missed: MissedRemovals) -> Result<()> {
-        for (pattern, mut dots) in missed {
+    pub(in crate::replica) fn repeat_removals(&mut self, mut missed: MissedRemovals) -> Result<()> {
+        for (pattern, dots) in &mut missed {
             // A damaged log can have a removal without the event that it refers to.
-            let own = self.entries(&pattern)?;
+            let own = self.entries(pattern)?;
             dots.retain(|dot| self.has_applied(dot) && own.get(dot).is_none());
-            self.write_removal(&pattern, dots)?;
         }
-        Ok(())
+        self.write_removals(missed)
     }
 
-    /// Writes events that remove the entries which a marked peer has certainly removed, and which
-    /// the merge of `catch_up` would keep.
-    pub(in crate::replica) fn repeat_removals_of_peer(
-        &mut self,
+    /// Returns the entries that a marked peer has certainly removed, and that the merge of
+    /// `catch_up` keeps.
+    pub(in crate::replica) fn removals_of_peer(
+        &self,
         catch_up: &CatchUp,
         doubtful: &DoubtfulEvents,
-    ) -> Result<()> {
+    ) -> Result<MissedRemovals> {
         let is_certain = |dot: &Dot| {
             catch_up.versions.get(&dot.actor) >= dot.counter
                 && !matches!(doubtful.get(&dot.actor), Some(events) if contains(events, dot))
         };
 
+        let mut missed = MissedRemovals::new();
         for (key, theirs) in &catch_up.patterns {
             let Some(own) = self.stored(key)? else {
                 continue;
@@ -140,17 +144,22 @@ impl<S: Storage + ?Sized> Replica<S> {
                 Theirs::Lost => continue,
             };
 
-            let dots = own.entries.iter().map(|(dot, _)| dot);
-            let removed = dots.filter(|dot| theirs.get(dot).is_none() && is_certain(dot));
-            self.write_removal(&own.pattern, removed.cloned().collect())?;
+            for (dot, _) in own.entries.iter() {
+                if theirs.get(dot).is_none() && is_certain(dot) {
+                    let dots = missed.entry(own.pattern.clone()).or_default();
+                    dots.push(dot.clone());
+                }
+            }
         }
-        Ok(())
+        Ok(missed)
     }
 
-    fn write_removal(&mut self, pattern: &PatternId, dots: Vec<Dot>) -> Result<()> {
-        if !dots.is_empty() {
-            let removes = dots.into_iter().map(|dot| (dot, Parts::All)).collect();
-            self.write_plan(pattern, Planned::removing(removes), false)?;
+    pub(in crate::replica) fn write_removals(&mut self, missed: MissedRemovals) -> Result<()> {
+        for (pattern, dots) in missed {
+            if !dots.is_empty() {
+                let removes = dots.into_iter().map(|dot| (dot, Parts::All)).collect();
+                self.write_plan(&pattern, Planned::removing(removes), false)?;
+            }
         }
         Ok(())
     }

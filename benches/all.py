@@ -207,8 +207,10 @@ def summarize(ratio: Ratio, output: list[str]) -> str:
         if label.endswith("per second"):
             costs = {name: 1 / rate for name, rate in costs.items()}
         ours = costs.pop(ratio.ours)
-        peer = min(costs, key=costs.__getitem__)
-        results.append((ours / costs[peer], peer))
+        # Some sizes are measured without any peer.
+        if costs:
+            peer = min(costs, key=costs.__getitem__)
+            results.append((ours / costs[peer], peer))
     if not results:
         raise ValueError(f"the output has no row {ratio.row!r}")
     worst, peer = max(results)

@@ -21,7 +21,8 @@ use crdts::CmRDT;
 use super::abridged::{complete, id_bytes};
 use super::bitmap;
 use super::message::{
-    Listing, Next, Outcome, Protocol, Request, Response, UNEXPECTED, VersionRow, digest_prefix,
+    DoubtfulEvents, Listing, Next, Outcome, Protocol, Request, Response, UNEXPECTED, VersionRow,
+    digest_prefix,
 };
 use super::peer::{Peer, Received};
 use super::server::{CONTENTS_MAX, LIST_MAX, REPETITIONS_MAX, check_rows, descendants, take_list};
@@ -29,7 +30,7 @@ use crate::model::codec::{FRAME_MAX, content_digest};
 use crate::model::merkle::{Prefix, Tree};
 use crate::model::{Actor, Content, Digest, Dot, Event, Key, PatternId, Versions};
 use crate::replica::error::{Error, Result};
-use crate::replica::repair::adoption::{DoubtfulEvents, MissedRemovals};
+use crate::replica::repair::adoption::MissedRemovals;
 use crate::replica::rules::Rule;
 use crate::replica::state::{AnyReplica, DAMAGED_LOG, includes};
 use crate::replica::storage::{CatchUp, EventHashes, Position, Record, State, Theirs};

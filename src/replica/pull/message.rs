@@ -4,14 +4,14 @@
 //! A request is answered by a stream of responses, the last of which ends the exchange. Decoders
 //! reject unknown fields and variants, so changing a message requires a new protocol version.
 
-use std::ops::Not;
+use std::collections::BTreeMap;
+use std::ops::{Not, Range};
 
 use serde::{Deserialize, Serialize};
 
 use crate::model::merkle::Prefix;
 use crate::model::{Actor, Content, Digest, Dot, Hash4, Key};
 use crate::replica::error::Error;
-use crate::replica::repair::adoption::DoubtfulEvents;
 use crate::replica::storage::{EventHashes, Position, State};
 
 /// A peer sent a response that does not belong to the last request.
@@ -59,6 +59,9 @@ impl VersionRow {
         }
     }
 }
+
+/// For each actor, the events with counters in `start + 1..=end`, whose effects may be missing.
+pub type DoubtfulEvents = BTreeMap<Actor, Range<u64>>;
 
 /// A message from the client to the server.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

@@ -17,13 +17,14 @@ use crdts::CmRDT;
 
 use super::abridged::{abridge, id_bytes};
 use super::bitmap;
-use super::message::{Listing, Next, Outcome, Piece, Request, Response, VersionRow, digest_prefix};
+use super::message::{
+    DoubtfulEvents, Listing, Next, Outcome, Piece, Request, Response, VersionRow, digest_prefix,
+};
 use super::vector::Buckets;
 use crate::model::codec::{EVENT_MAX, FRAME_MAX, encode};
 use crate::model::merkle::Prefix;
 use crate::model::{Actor, Content, Digest, Dot, Entries, Hash4, Key, Versions};
 use crate::replica::error::{Error, Result, unless_damaged};
-use crate::replica::repair::adoption::DoubtfulEvents;
 use crate::replica::rules::Rule;
 use crate::replica::state::{AnyReplica, DAMAGED_LOG, includes};
 use crate::replica::storage::{EventHashes, Lost, Places, Position, Record, State, Stored};

@@ -12,7 +12,8 @@
 //! - by a peer that catches up from the adopter, if the protocol can tell it the bound;
 //! - by the adopter, when it catches up from a peer that has all its events.
 //!
-//! Neither happens if a third replica clears the marker first.
+//! The first is skipped if the peer crashes during that merge, and the second if a third replica
+//! clears the marker first.
 //!
 //! Earlier versions record no bound. If one adopts the marker, or compacts the store afterwards,
 //! all events of the space are in doubt.
@@ -25,14 +26,12 @@ use crdts::CmRDT;
 
 use crate::model::{Actor, Dot, Entries, Parts, PatternId, Planned, Versions};
 use crate::replica::error::Result;
+use crate::replica::pull::message::DoubtfulEvents;
 use crate::replica::state::{Batch, DAMAGED_LOG, Replica};
 use crate::replica::storage::{CatchUp, Lost, Storage, Theirs};
 
 /// The entries of each pattern that one of two replicas still has, and the other has removed.
 pub(in crate::replica) type MissedRemovals = BTreeMap<PatternId, Vec<Dot>>;
-
-/// For each actor, the events with counters in `start + 1..=end`, whose effects may be missing.
-pub type DoubtfulEvents = BTreeMap<Actor, Range<u64>>;
 
 fn contains(events: &Range<u64>, dot: &Dot) -> bool {
     events.start < dot.counter && dot.counter <= events.end

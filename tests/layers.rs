@@ -199,7 +199,7 @@ fn dependencies_point_one_way() {
 fn dependencies_in_memory_point_one_way() {
     let rank = |layer: &str| MEMORY_LAYERS.iter().position(|name| *name == layer);
     for mut file in all_files() {
-        if file.module.remove(0) != "memory" || ["lib", "tests"].contains(&file.layer()) {
+        if file.module.remove(0) != "memory" || file.layer() == "lib" {
             continue;
         }
         let path = file.path.display();

@@ -1,4 +1,4 @@
-//! Full-text search in many languages. Each file in `tests/questions` has 50 similar notes and ten
+//! Full-text search in many languages. Each file in `tests/search/questions` has 50 similar notes and ten
 //! questions, each with the note that answers it.
 
 use std::fs;
@@ -8,7 +8,7 @@ use consilience::{Keywords, Observation, Store};
 
 #[test]
 fn questions_are_answered_in_many_languages() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/questions");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/search/questions");
     let mut languages = 0;
     let mut problems = Vec::new();
     for file in fs::read_dir(folder).unwrap() {

@@ -1,5 +1,5 @@
 //! Every field of every write path is either stored or reported as ignored.
-//! `src/cli/tests/patterns/fields.rs` checks the same for the command line.
+//! `tests/cli/patterns/fields.rs` checks the same for the command line.
 
 use std::fs;
 use std::time::{Duration, SystemTime};

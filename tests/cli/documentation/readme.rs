@@ -8,7 +8,7 @@ use crate::child;
 
 include!("example.rs");
 
-const README: &str = include_str!("../../../../README.md");
+const README: &str = include_str!("../../../README.md");
 
 #[test]
 fn the_two_stores_in_the_readme_merge_equally_in_both_orders() {

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use crate::{fails, json, ok, run};
 
-const CSV: &str = include_str!("../../../../examples/observations.csv");
-const TWIN: &str = include_str!("../../../../examples/observations.jsonl");
+const CSV: &str = include_str!("../../../examples/observations.csv");
+const TWIN: &str = include_str!("../../../examples/observations.jsonl");
 
 /// Loads a file into a new store, and returns its patterns without their authors.
 pub fn load(content: impl AsRef<[u8]>) -> Vec<Value> {

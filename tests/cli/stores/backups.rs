@@ -64,7 +64,7 @@ fn every_reader_refuses_a_cut_backup_and_the_manual_rescues_its_spaces() {
     fs::write(file, compressed.get_ref()).unwrap();
     assert!(fails(new, 3, &["load", cut]).contains("the first 3 lines"));
 
-    let manual = include_str!("../../../../docs/operations/backup.md");
+    let manual = include_str!("../../../docs/operations/backup.md");
     let rescue = manual
         .lines()
         .find(|line| line.starts_with("gzip "))

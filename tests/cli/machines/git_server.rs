@@ -202,7 +202,7 @@ fn a_team_that_is_never_online_together_syncs_over_https() {
     let daemon = concat!(
         "exec python3 '",
         env!("CARGO_MANIFEST_DIR"),
-        "/tests/machines/git_server.py'"
+        "/../../tests/cli/machines/git_server.py'"
     );
     share_through(
         daemon,

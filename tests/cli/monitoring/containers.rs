@@ -9,7 +9,7 @@ use super::TOKEN;
 use crate::machines::hosts::{Host, Networks};
 use crate::{Served, ok, until};
 
-const PAGE: &str = include_str!("../../../../docs/operations/containers.md");
+const PAGE: &str = include_str!("../../../docs/operations/containers.md");
 
 fn block(language: &str) -> &'static str {
     let (_, rest) = PAGE.split_once(&format!("```{language}\n")).unwrap();

@@ -22,10 +22,10 @@ use crate::sync::hostile::member::Target;
 use crate::sync::hostile::wire::Protocol;
 use crate::{Served, assert_installed, consilience, fails, json, ok, shim, until};
 
-const RULES: &str = include_str!("../../../../examples/prometheus/alerts.yml");
-const RULE_TESTS: &str = include_str!("../../../../examples/prometheus/alerts.test.yml");
-const RUNBOOKS: &str = include_str!("../../../../docs/operations/runbooks.md");
-const MANUAL: &str = include_str!("../../../../docs/operations/monitoring.md");
+const RULES: &str = include_str!("../../../examples/prometheus/alerts.yml");
+const RULE_TESTS: &str = include_str!("../../../examples/prometheus/alerts.test.yml");
+const RUNBOOKS: &str = include_str!("../../../docs/operations/runbooks.md");
+const MANUAL: &str = include_str!("../../../docs/operations/monitoring.md");
 
 /// Each scenario gets a node, which is scraped, and a second one that can be its peer.
 const SCENARIOS: [fn(&Node, &Node); 6] = [

@@ -2,10 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 mod assistants;
-#[path = "../../../tests/support/child.rs"]
+#[path = "../support/child.rs"]
 mod child;
 mod compatible;
-#[path = "../../../tests/support/contains.rs"]
+#[path = "../support/contains.rs"]
 mod contains;
 mod deprecated;
 mod documentation;
@@ -13,17 +13,17 @@ mod machines;
 mod memories;
 mod mixed_versions;
 mod monitoring;
-#[path = "../../../tests/support/mount.rs"]
+#[path = "../support/mount.rs"]
 mod mount;
 mod operations;
 mod patterns;
 mod remotes;
-#[path = "../../../tests/support/samples.rs"]
+#[path = "../support/samples.rs"]
 mod samples;
-#[path = "../../../tests/support/seeds.rs"]
+#[path = "../support/seeds.rs"]
 mod seeds;
 mod shared;
-#[path = "../../../tests/shim/library.rs"]
+#[path = "../shim/library.rs"]
 mod shim;
 mod stores;
 mod sync;

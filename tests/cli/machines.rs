@@ -225,7 +225,7 @@ fn restart(machines: &mut [Machine], serve: &str) {
 
 /// The commands in the guide for each of the two machines.
 fn guide_commands() -> Vec<Vec<String>> {
-    let guide = include_str!("../../../docs/operations/machines.md");
+    let guide = include_str!("../../docs/operations/machines.md");
     let mut sections = guide.split("\n## ");
     let section = sections
         .find(|section| section.starts_with("On two machines\n"))

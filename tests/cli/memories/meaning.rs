@@ -38,7 +38,7 @@ fn the_end_of_a_long_fact_is_found_and_shown() {
 #[ignore = "needs the default model"]
 fn an_english_model_does_not_guess_in_other_languages() {
     let memories = Memories::with_model();
-    let data = include_str!("../../../../benches/data/languages.json");
+    let data = include_str!("../../../benches/data/languages.json");
     let languages: BTreeMap<&str, BTreeMap<&str, Vec<&str>>> = serde_json::from_str(data).unwrap();
     for language in ["Spanish", "Russian", "Chinese"].map(|name| &languages[name]) {
         memories.add("User", "person", &language["facts"]);

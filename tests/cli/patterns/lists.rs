@@ -9,7 +9,7 @@ use super::tables::load;
 use crate::{fails, ok, run};
 
 fn exported(name: &str) -> String {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/patterns/lists");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/cli/patterns/lists");
     format!("{}/{name}.csv", folder.display())
 }
 

@@ -36,7 +36,8 @@ impl Router {
 
     /// `arguments` are the external address to report, then the options of `router.py`.
     fn start(machine: &Machine, arguments: &[&str]) -> Self {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/machines/router.py");
+        let script =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/cli/machines/router.py");
         let mut command = machine.host.command();
         command
             .arg("python3")

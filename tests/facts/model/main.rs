@@ -14,7 +14,7 @@ mod interrupt;
 mod knowledge;
 mod notes;
 mod replica;
-#[path = "../../../../tests/support/seeds.rs"]
+#[path = "../../support/seeds.rs"]
 mod seeds;
 mod traces;
 mod view;

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::{Machine, World};
 use crate::{Served, until};
 
-const MANUAL: &str = include_str!("../../../../docs/operations/machines.md");
+const MANUAL: &str = include_str!("../../../docs/operations/machines.md");
 /// The spaces for each row of the manual's table.
 const ROWS: [(&str, &[&str]); 6] = [
     ("not limited", &["free", "added"]),

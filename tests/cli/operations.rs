@@ -29,17 +29,17 @@ use super::documentation::shell;
 use super::monitoring::get;
 use super::{LIMIT, SERVE, Served, fails, json, ok, until};
 
-const PAGE: &str = include_str!("../../../docs/operations/runbooks.md");
+const PAGE: &str = include_str!("../../docs/operations/runbooks.md");
 /// Pages that have runbooks only in their first `##` section.
 const OTHER_PAGES: [&str; 2] = [
-    include_str!("../../../docs/operations/upgrading.md"),
-    include_str!("../../../docs/operations/backup.md"),
+    include_str!("../../docs/operations/upgrading.md"),
+    include_str!("../../docs/operations/backup.md"),
 ];
 /// The source files that define the reasons reported by `/health` and the metric names.
 const REPORTS: &str = concat!(
-    include_str!("../../memory/interfaces/web/remote_monitor.rs"),
-    include_str!("../../monitor.rs"),
-    include_str!("../../monitor/metrics.rs")
+    include_str!("../../src/memory/interfaces/web/remote_monitor.rs"),
+    include_str!("../../src/monitor.rs"),
+    include_str!("../../src/monitor/metrics.rs")
 );
 /// The programs that runbooks may call. Code that starts with one of them is a command.
 const PROGRAMS: [&str; 7] = [

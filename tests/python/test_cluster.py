@@ -12,8 +12,8 @@ import pytest
 
 import consilience
 
-PYTHON_README = Path(__file__).parents[1] / "README.md"
-README = Path(__file__).parents[3] / "README.md"
+PYTHON_README = Path(__file__).parents[2] / "src/python/README.md"
+README = Path(__file__).parents[2] / "README.md"
 COMMAND = [sys.executable, "-m", "consilience"]
 LOCAL = ["/ip4/127.0.0.1/tcp/0"]
 

@@ -9,7 +9,7 @@ use crate::location_of;
 
 fn script(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/assistants/mcp_http")
+        .join("../../tests/cli/assistants/mcp_http")
         .join(name)
 }
 

@@ -22,19 +22,6 @@ struct Method {
 
 /// Collects the methods in the `impl` blocks of `type_name`. Relies on the layout of `rustfmt`.
 fn public_methods(path: &Path, type_name: &str, methods: &mut Vec<Method>) {
-    // These have unrelated types with the same names.
-    if [
-        "src/cli",
-        "src/python",
-        "src/memory",
-        "src/sim",
-        "src/storage",
-    ]
-    .iter()
-    .any(|other| path.ends_with(other))
-    {
-        return;
-    }
     if path.is_dir() {
         for entry in fs::read_dir(path).unwrap() {
             public_methods(&entry.unwrap().path(), type_name, methods);
@@ -57,7 +44,7 @@ fn public_methods(path: &Path, type_name: &str, methods: &mut Vec<Method>) {
                 name: signature.split(['(', '<']).next().unwrap().into(),
                 is_hidden: is_block_hidden || attributes.contains("#[doc(hidden)]"),
                 is_deprecated: attributes.contains("#[deprecated"),
-                is_in_compat: path.parent().unwrap().ends_with("src/compat"),
+                is_in_compat: path.parent().unwrap().ends_with("compat"),
             });
         }
     }
@@ -65,7 +52,7 @@ fn public_methods(path: &Path, type_name: &str, methods: &mut Vec<Method>) {
 
 fn methods_of(type_name: &str) -> Vec<Method> {
     let mut methods = Vec::new();
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/library");
     public_methods(&source, type_name, &mut methods);
     methods
 }

@@ -45,8 +45,6 @@ const MEMORY_LAYERS: [&str; 8] = [
     "sync",
     "interfaces",
 ];
-/// The packages in `src` other than the library.
-const PACKAGES: [&str; 3] = ["cli", "memory", "python"];
 /// The most Rust files side by side. A directory that needs more holds several features.
 const FILES_PER_DIRECTORY_MAX: usize = 20;
 /// Paths of the modules that must not perform I/O.
@@ -74,6 +72,8 @@ const IMPURE: [&str; 17] = [
 
 struct File {
     path: PathBuf,
+    /// The directory in `src`.
+    package: String,
     /// The module path, relative to the crate root.
     module: Vec<String>,
     /// The source lines, without comments and unit tests.
@@ -86,10 +86,11 @@ impl File {
     }
 }
 
-/// Returns the library's source files, except for the crate root.
-fn files() -> Vec<File> {
+/// Returns the source files of a package, except for the crate root.
+fn modules_of(package: &str) -> Vec<File> {
     let mut files = all_files();
-    files.retain(|file| file.layer() != "lib" && !PACKAGES.contains(&file.layer()));
+    files.retain(|file| file.package == package && file.layer() != "lib");
+    assert!(!files.is_empty(), "src/{package} has no modules");
     files
 }
 
@@ -102,7 +103,7 @@ fn all_files() -> Vec<File> {
         for entry in fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
             let relative = path.strip_prefix(&src).unwrap().with_extension("");
-            let module: Vec<String> = relative
+            let mut module: Vec<String> = relative
                 .iter()
                 .map(|part| part.to_str().unwrap().into())
                 .collect();
@@ -117,12 +118,16 @@ fn all_files() -> Vec<File> {
             if path.is_dir() {
                 folders.push(path);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
+                let package = module.remove(0);
+                assert!(!module.is_empty(), "{} is in no package", path.display());
+
                 let text = fs::read_to_string(&path).unwrap();
                 let without_tests = text.split("#[cfg(test)]\nmod ").next().unwrap();
                 let strip_comment = |line: &str| line.split("//").next().unwrap().to_owned();
                 let lines = without_tests.lines().map(strip_comment).collect();
                 files.push(File {
                     path,
+                    package,
                     module,
                     lines,
                 });
@@ -137,7 +142,7 @@ fn all_files() -> Vec<File> {
 /// Applies `rule` to every line of the library and returns the violations, one per line.
 fn find_violations(rule: impl Fn(&File, &str) -> Option<String>) -> String {
     let mut violations = Vec::new();
-    for file in files() {
+    for file in modules_of("library") {
         for (line, code) in (1..).zip(&file.lines) {
             if let Some(message) = rule(&file, code) {
                 violations.push(format!("{}:{line}: {message}", file.path.display()));
@@ -164,7 +169,7 @@ fn from_root<'a>(file: &File, code: &'a str) -> Vec<&'a str> {
 
 /// Maps each name that the crate root re-exports to the layer that defines it.
 fn exported() -> BTreeMap<String, String> {
-    let library = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/lib.rs");
+    let library = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/library/lib.rs");
     let library = fs::read_to_string(library).unwrap();
     let mut exported = BTreeMap::new();
     for path in library.split("pub use ").skip(1) {
@@ -198,10 +203,7 @@ fn dependencies_point_one_way() {
 #[test]
 fn dependencies_in_memory_point_one_way() {
     let rank = |layer: &str| MEMORY_LAYERS.iter().position(|name| *name == layer);
-    for mut file in all_files() {
-        if file.module.remove(0) != "memory" || file.layer() == "lib" {
-            continue;
-        }
+    for file in modules_of("memory") {
         let path = file.path.display();
         let own = rank(file.layer()).unwrap_or_else(|| panic!("{path} belongs to no layer"));
         for used in file.lines.iter().flat_map(|code| from_root(&file, code)) {
@@ -284,7 +286,7 @@ const WRITERS: [&str; 11] = [
 fn facts_are_written_in_one_place() {
     let mut writers = BTreeSet::new();
     for file in all_files() {
-        if !PACKAGES.contains(&file.layer()) || file.module.contains(&"tests".into()) {
+        if file.package == "library" || file.module.contains(&"tests".into()) {
             continue;
         }
         // A call can span lines, and its receiver can be a method.
@@ -294,49 +296,54 @@ fn facts_are_written_in_one_place() {
             .replace([' ', '?'], "")
             .replace("()", "");
         if WRITES.iter().any(|call| code.contains(call)) {
-            writers.insert(file.module.join("/"));
+            writers.insert(format!("{}/{}", file.package, file.module.join("/")));
         }
     }
     assert_eq!(writers, WRITERS.map(String::from).into());
 }
 
-/// Returns the imports among the files of a directory in `src`. Tests and binaries are left out.
-fn import_graph(directory: &str) -> imports::Graph {
-    let files = all_files();
-    let is_crate = files.iter().any(|file| file.module == [directory, "lib"]);
-    let prefix: Vec<String> = directory.split('/').map(Into::into).collect();
-
+/// Returns the text of each of a package's files by module. Tests and binaries are left out.
+fn sources_of(package: &str) -> BTreeMap<imports::Segments, String> {
     let mut sources = BTreeMap::new();
-    for file in files {
-        let module = match file.module.strip_prefix(&prefix[..]) {
-            None => continue,
-            Some(rest) if rest == ["main"] || rest.contains(&"tests".into()) => continue,
-            Some(rest) if rest == ["lib"] => &[],
-            Some(rest) if is_crate => rest,
-            Some(_) => &file.module,
+    for file in all_files() {
+        if file.package != package
+            || file.module == ["main"]
+            || file.module.contains(&"tests".into())
+        {
+            continue;
+        }
+        let module = if file.module == ["lib"] {
+            Vec::new()
+        } else {
+            file.module
         };
-        sources.insert(module.to_vec(), fs::read_to_string(&file.path).unwrap());
+        sources.insert(module, fs::read_to_string(&file.path).unwrap());
     }
+    sources
+}
 
-    let exported = if is_crate {
-        BTreeMap::new()
-    } else {
-        exported()
-    };
-    imports::graph(&sources, &exported)
+fn assert_acyclic(directory: &str, graph: &imports::Graph) {
+    let has_imports = graph.values().any(|imports| !imports.is_empty());
+    assert!(has_imports, "found no imports in src/{directory}");
+    if let Some(cycle) = imports::find_cycle(graph) {
+        panic!("import cycle in src/{directory}: {cycle}");
+    }
 }
 
 #[test]
 fn files_do_not_import_each_other_in_a_cycle() {
     // A cycle cannot span layers, because dependencies point one way.
-    let layers = LAYERS.into_iter().filter(|layer| *layer != "sim");
-    for directory in layers.chain(["cli", "memory"]) {
-        let graph = import_graph(directory);
-        let has_imports = graph.values().any(|imports| !imports.is_empty());
-        assert!(has_imports, "found no imports in src/{directory}");
-        if let Some(cycle) = imports::find_cycle(&graph) {
-            panic!("import cycle in src/{directory}: {cycle}");
-        }
+    let library = sources_of("library");
+    for layer in LAYERS.into_iter().filter(|layer| *layer != "sim") {
+        let mut sources = library.clone();
+        sources.retain(|module, _| module.first().is_some_and(|first| first == layer));
+        let graph = imports::graph(&sources, &exported());
+        assert_acyclic(&format!("library/{layer}"), &graph);
+    }
+
+    for package in ["cli", "memory"] {
+        let graph = imports::graph(&sources_of(package), &BTreeMap::new());
+        assert_acyclic(package, &graph);
     }
 }
 
@@ -400,8 +407,11 @@ fn the_cycle_check_ignores_what_is_not_an_import() {
 #[test]
 fn no_directory_is_crowded() {
     let mut counts = BTreeMap::<PathBuf, usize>::new();
-    // The top directory has one file for each of the layers.
-    for file in all_files().iter().filter(|file| file.module.len() > 1) {
+    for file in all_files() {
+        // The top directory of the library has one file for each of the layers.
+        if file.package == "library" && file.module.len() == 1 {
+            continue;
+        }
         *counts
             .entry(file.path.parent().unwrap().into())
             .or_default() += 1;

@@ -38,8 +38,8 @@ const OTHER_PAGES: [&str; 2] = [
 /// The source files that define the reasons reported by `/health` and the metric names.
 const REPORTS: &str = concat!(
     include_str!("../../src/memory/interfaces/web/remote_monitor.rs"),
-    include_str!("../../src/monitor.rs"),
-    include_str!("../../src/monitor/metrics.rs")
+    include_str!("../../src/library/monitor.rs"),
+    include_str!("../../src/library/monitor/metrics.rs")
 );
 /// The programs that runbooks may call. Code that starts with one of them is a command.
 const PROGRAMS: [&str; 7] = [

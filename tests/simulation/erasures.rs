@@ -1,4 +1,4 @@
-//! Simulates erasures in random histories: see `src/sim/erasure.rs`.
+//! Simulates erasures in random histories: see `src/library/sim/erasure.rs`.
 
 use consilience::replica::{Rule, without};
 use consilience::sim::erasure;

@@ -311,7 +311,7 @@ fn rows(store: &Path) -> sled::Db {
 }
 
 /// Modifies a row of a format 0 store, and recomputes its checksum if `update_checksum` is set.
-/// `src/store/format0/rows.rs` describes keys and checksums.
+/// `src/library/store/format0/rows.rs` describes keys and checksums.
 fn change_row(store: &Path, key: &[u8], change: impl Fn(&mut [u8]), update_checksum: bool) {
     let rows = rows(store);
     let mut row = rows.get(key).unwrap().unwrap().to_vec();

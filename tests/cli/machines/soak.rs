@@ -17,7 +17,7 @@ use crate::shim::library;
 use crate::sync::oracle::{Oracle, check};
 use crate::until;
 
-#[path = "../../../src/sim/random.rs"]
+#[path = "../../../src/library/sim/random.rs"]
 mod random;
 
 const NODES: usize = 5;

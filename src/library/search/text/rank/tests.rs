@@ -2,7 +2,7 @@
 
 #![allow(clippy::cast_precision_loss)]
 
-#[path = "../../../../tests/support/seeds.rs"]
+#[path = "../../../../../tests/support/seeds.rs"]
 mod seeds;
 
 use std::collections::{BTreeMap, BTreeSet};

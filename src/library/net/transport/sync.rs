@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn zstd_frames_round_trip_and_are_smaller_than_lz4() {
-        let text = include_str!("../../../LICENSE-APACHE").to_owned();
+        let text = include_str!("../../../../LICENSE-APACHE").to_owned();
         let frame = frames_with(&text, PROTOCOLS[0].1.compression()).concat();
         assert!(frame.len() < frames(&text).concat().len() * 3 / 4);
         assert_eq!(Assembler::new(ZSTD).push(&frame), Ok(Some(text)));

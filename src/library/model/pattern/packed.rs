@@ -266,7 +266,7 @@ fn hex_value(digit: u8) -> Option<u8> {
 
 #[cfg(test)]
 #[allow(clippy::duplicate_mod)]
-#[path = "../../../tests/support/seeds.rs"]
+#[path = "../../../../tests/support/seeds.rs"]
 mod seeds;
 
 #[cfg(test)]

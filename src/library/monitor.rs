@@ -646,7 +646,7 @@ mod tests {
             &metrics::text(&reading, &spaces, true, false),
             "# TYPE consilience_",
         );
-        let manual = include_str!("../docs/operations/monitoring.md");
+        let manual = include_str!("../../docs/operations/monitoring.md");
         assert_eq!(names(manual, "| `consilience_"), served);
     }
 

@@ -266,5 +266,5 @@ pub use transfer::spool::Spool;
 pub use writer::{Cursor, Damage, EmbeddingMatrix, Error, ErrorKind, ErrorReason, PastChange};
 
 #[cfg(doctest)]
-#[doc = include_str!("../docs/library/rust.md")]
+#[doc = include_str!("../../docs/library/rust.md")]
 struct LibraryGuideDoctests;

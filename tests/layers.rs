@@ -11,11 +11,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The top-level modules, lowest layer first. Each may use only those before it.
-const LAYERS: [&str; 21] = [
+const LAYERS: [&str; 24] = [
     "platform",
     "model",
-    "tombstone",
     "replica",
+    "similarity",
+    "spaces",
+    "tombstone",
+    "erasure",
     "storage",
     "writer",
     "search",
@@ -48,7 +51,16 @@ const MEMORY_LAYERS: [&str; 8] = [
 /// The most Rust files side by side. A directory that needs more holds several features.
 const FILES_PER_DIRECTORY_MAX: usize = 20;
 /// Paths of the modules that must not perform I/O.
-const PURE: [&[&str]; 4] = [&["model"], &["tombstone"], &["replica"], &["net", "proto"]];
+const PURE: [&[&str]; 8] = [
+    &["model"],
+    &["replica"],
+    &["similarity"],
+    &["spaces"],
+    &["tombstone"],
+    &["erasure"],
+    &["exchange", "protocol"],
+    &["net", "proto"],
+];
 /// Text that must not appear in the code of a pure module.
 const IMPURE: [&str; 17] = [
     "::now()",
@@ -334,7 +346,10 @@ fn assert_acyclic(directory: &str, graph: &imports::Graph) {
 fn files_do_not_import_each_other_in_a_cycle() {
     // A cycle cannot span layers, because dependencies point one way.
     let library = sources_of("library");
-    for layer in LAYERS.into_iter().filter(|layer| *layer != "sim") {
+    for layer in LAYERS
+        .into_iter()
+        .filter(|layer| !["sim", "similarity"].contains(layer))
+    {
         let mut sources = library.clone();
         sources.retain(|module, _| module.first().is_some_and(|first| first == layer));
         let graph = imports::graph(&sources, &exported());

@@ -2,7 +2,7 @@
 //! tool. Nodes do not need to be online at the same time.
 //!
 //! Each node writes encrypted, immutable files and applies the files of other nodes. The protocol
-//! in `replica/exchange.rs` decides which files to read, write and delete for one space. This
+//! in `exchange/protocol.rs` decides which files to read, write and delete for one space. This
 //! module performs that I/O for every replicated space in a store, either once or from a background
 //! thread. Local spaces are never exchanged. A space that was dropped or is being dropped is
 //! skipped, and its files under the current key are left as they are.
@@ -14,6 +14,7 @@ mod folder;
 mod key;
 mod markers;
 mod outcome;
+pub(crate) mod protocol;
 pub(crate) mod sealed;
 mod shared;
 mod space;
@@ -35,14 +36,15 @@ use self::key::KeyFile;
 pub use self::key::{adopt_key, has_outdated_key, is_other_key, ordinary_key};
 use self::markers::Standing;
 pub use self::outcome::Exchanged;
+use self::protocol::{Erasures, provided};
 use self::space::SharedSpace;
 use crate::directory::with_denial;
+use crate::erasure::{self, Erasure, Progress};
 use crate::keys::record_exchange;
 use crate::model::codec::{digest, encode};
-use crate::model::{Channel, Digest, SPACES_MAX, SavedSpaces, SpaceName};
+use crate::model::{Digest, SpaceName};
 use crate::process::Call;
-use crate::replica::erasure::{self, Erasure, Progress};
-use crate::replica::exchange::{Erasures, provided};
+use crate::spaces::{Channel, SPACES_MAX, SavedSpaces};
 use crate::store::{self, Space, SpacePolicy, Store};
 use crate::tombstone::is_blank;
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};

@@ -162,6 +162,11 @@ mod beliefs;
 mod compat;
 mod deletion;
 mod directory;
+#[cfg(not(feature = "internals"))]
+mod erasure;
+#[cfg(feature = "internals")]
+#[doc(hidden)]
+pub mod erasure;
 #[cfg(feature = "exchange")]
 pub mod exchange;
 mod feed;
@@ -191,6 +196,12 @@ mod search;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod sim;
+mod similarity;
+#[cfg(not(feature = "internals"))]
+mod spaces;
+#[cfg(feature = "internals")]
+#[doc(hidden)]
+pub mod spaces;
 #[cfg(not(feature = "internals"))]
 mod storage;
 #[cfg(feature = "internals")]
@@ -219,13 +230,6 @@ pub use host::{Host, Tenant};
 #[doc(hidden)]
 pub use keys::Membership;
 pub use keys::SharedKey;
-#[cfg(feature = "net")]
-#[doc(hidden)]
-pub use model::Withheld;
-#[doc(hidden)]
-pub use model::list_spaces;
-#[cfg(feature = "net")]
-pub use model::{Channel, SavedSpaces, ServerLimits};
 pub use model::{
     Contribution, Digest, EpisodeId, Field, FieldValue, Label, Metadata, Pattern, PatternId,
     Snapshot, SpaceName, Summary, Text, WrittenValue,
@@ -243,6 +247,13 @@ pub use process::{
     PeerStatus, PlacementState, ReplacedPeer, SpacePlacement, SpaceStatus, Status, Synced, Traffic,
 };
 pub use search::{Filter, Keywords, excerpt};
+#[cfg(feature = "net")]
+#[doc(hidden)]
+pub use spaces::Withheld;
+#[doc(hidden)]
+pub use spaces::list_spaces;
+#[cfg(feature = "net")]
+pub use spaces::{Channel, SavedSpaces, ServerLimits};
 #[cfg(feature = "net")]
 #[doc(hidden)]
 pub use store::SpacePolicy;

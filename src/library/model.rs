@@ -25,8 +25,6 @@ mod opinion;
 mod part;
 mod pattern;
 mod planned;
-mod policy;
-pub mod similarity;
 mod size;
 
 pub use additions::{drop_excess_episodes, without_opinion};
@@ -37,7 +35,6 @@ pub use embedding::Embedding;
 pub use entries::Entries;
 pub use event::{Entry, Event, Parts, Removed};
 pub use excerpt::Omitted;
-pub use ids::spaces::{NAMED_SPACES_MAX, SPACES_MAX, STORED_SPACES_MAX, list_spaces};
 pub use ids::{
     Actor, Digest, Dot, EpisodeId, Hash4, Key, Label, PatternId, ReplicaId, SpaceName, Text,
     Versions,
@@ -53,5 +50,4 @@ pub use pattern::large::large_episodes;
 pub use pattern::value::{Field, FieldValue, WrittenValue};
 pub use pattern::{Growth, Pattern, Snapshot};
 pub use planned::Planned;
-pub use policy::{Channel, SavedSpaces, ServerLimits, Withheld};
 pub use size::{Size, TotalSize};

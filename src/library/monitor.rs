@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use self::reader::{RECENT_CHANGES, Reader};
 use self::reading::{Reading, is_only_alive};
 use self::spaces::{SpaceReading, Spaces};
-use crate::model::{NAMED_SPACES_MAX, SPACES_MAX, STORED_SPACES_MAX, list_spaces};
+use crate::spaces::{NAMED_SPACES_MAX, SPACES_MAX, STORED_SPACES_MAX, list_spaces};
 use crate::writer::{Result, lock};
 use crate::{
     ConfiguredPeer, ConfiguredState, Error, PeerState, PeerStatus, SpaceName, Status, Store,

@@ -17,11 +17,8 @@ mod clones;
 #[cfg(feature = "internals")]
 mod crdt;
 mod digests;
-pub mod erasure;
 mod error;
 mod events;
-#[cfg(feature = "exchange")]
-pub mod exchange;
 mod forks;
 mod memory;
 mod merge;
@@ -34,12 +31,13 @@ mod rules;
 mod sim;
 mod state;
 mod storage;
+mod traces;
 mod write;
 
 pub use apply::Applied;
 #[cfg(feature = "net")]
 pub use apply::Verified;
-pub use error::Error;
+pub use error::{Error, Result};
 pub use events::BatchOutcome;
 #[cfg(feature = "internals")]
 pub use memory::Index;
@@ -64,4 +62,5 @@ pub use storage::{
     EventHashes, Excerpt, InPlace, IndexChange, Leaf, Loaded, Lost, Merge, Place, Places, Position,
     Record, State, Storage, Stored, Theirs, check_content, pattern_size,
 };
+pub use traces::ALL_PATTERNS;
 pub use write::restore::RestoreActors;

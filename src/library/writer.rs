@@ -49,5 +49,5 @@ pub use self::system::{milliseconds, random, time};
 pub use self::thread::index_source::IndexSource;
 pub use self::thread::latencies::Latencies;
 pub use self::writes::{Own, Reported, Writes};
-pub use crate::replica::erasure::Erasure;
+pub use crate::erasure::Erasure;
 pub use crate::storage::{SpaceReplica, lock};

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use consilience::erasure::{ALL_PATTERNS, Cleanup, Erasure, ErasureIo, Review};
 use consilience::model::codec::key;
 use consilience::model::{
     Change, EpisodeId, Key, NewDescription, PatternId, SpaceName, Text, without_opinion,
 };
-use consilience::replica::erasure::{ALL_PATTERNS, Cleanup, Erasure, ErasureIo, Review};
 use consilience::replica::{self, AnyReplica};
 use consilience::storage::{MemoryIndex, TemporaryFiles};
 use consilience::writer::{Identity, IndexSource, Writer};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use consilience::erasure::{self, ALL_PATTERNS, Erasure, Review};
 use consilience::model::Change;
-use consilience::replica::erasure::{self, ALL_PATTERNS, Erasure, Review};
 use consilience::storage::{MemoryIndex, TemporaryFiles};
 use consilience::writer::{Identity, IndexSource, Writer};
 use consilience::{PatternId, SpaceName, Store};

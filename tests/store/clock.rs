@@ -1,7 +1,7 @@
 //! A clock that is far ahead for a moment deletes no erasure request.
 
+use consilience::erasure::{self, Erasure, ErasureIo, RETENTION_SECS, Review};
 use consilience::model::{Change, Key, SpaceName};
-use consilience::replica::erasure::{self, Erasure, ErasureIo, RETENTION_SECS, Review};
 use consilience::replica::{self, AnyReplica};
 use consilience::storage::{MemoryIndex, TemporaryFiles};
 use consilience::writer::{Error, Writer};

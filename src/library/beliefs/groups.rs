@@ -12,8 +12,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::matrix::EmbeddingMatrix;
-use crate::model::similarity::{Neighbor, quantize};
 use crate::model::{Part, PatternId};
+use crate::similarity::{Neighbor, quantize};
 use crate::tombstone::Threshold;
 
 /// The number of rows per batched neighbor query.
@@ -416,7 +416,7 @@ impl Clustering {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::similarity::similarity;
+    use crate::similarity::similarity;
 
     /// A linear congruential generator. `value` returns numbers from -1 to 1.
     struct Random(u64);

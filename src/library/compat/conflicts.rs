@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::groups::by_evidence;
-use crate::model::similarity::{quantize, similarity};
 use crate::model::{Pattern, PatternId};
+use crate::similarity::{quantize, similarity};
 use crate::store::Inspector;
 use crate::writer::Result;
 

@@ -8,8 +8,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::beliefs::EmbeddingMatrix;
-use crate::model::similarity::quantize;
 use crate::model::{Pattern, PatternId, Summary};
+use crate::similarity::quantize;
 use crate::store::Inspector;
 use crate::writer::{Error, ErrorKind, Result};
 

@@ -1,4 +1,4 @@
-//! Carries out the erasure requests of a store: see `replica/erasure.rs`.
+//! Carries out the erasure requests of a store: see `erasure.rs`.
 //!
 //! A thread reviews the requests after commits, and once more when the store closes. So it does not
 //! matter how, or in which order, a request and its removals arrive.
@@ -8,8 +8,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::retractor::Retractor;
+use crate::erasure::{self, Cleanup, Erasure, Review};
 use crate::platform::environment;
-use crate::replica::erasure::{self, Cleanup, Erasure, Review};
 use crate::search::Search;
 use crate::writer::{Result, Writer, lock};
 

@@ -21,14 +21,15 @@ use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 
 use super::key::KeyFile;
+use super::protocol::{Erasures, Header, Kind, Rows, Shared, is_obsolete_after_rotation};
 use super::sealed::{Key, Opener, Sealer, Unreadable};
 use crate::directory::Incarnation;
+use crate::erasure::Erasure;
 use crate::keys::KeyId;
-use crate::model::{Actor, Digest, Hash4, SPACES_MAX, SpaceName, Versions};
+use crate::model::{Actor, Digest, Hash4, SpaceName, Versions};
 use crate::platform::{self, Visibility};
 use crate::process::Incarnations;
-use crate::replica::erasure::Erasure;
-use crate::replica::exchange::{Erasures, Header, Kind, Rows, Shared, is_obsolete_after_rotation};
+use crate::spaces::SPACES_MAX;
 use crate::transfer::EVENTS_MAX;
 use crate::writer::{Result, milliseconds, random};
 
@@ -201,7 +202,7 @@ impl HeaderLine {
 
 pub type SharedFile = Shared<FileInfo>;
 
-/// A file's name and the header fields that `replica/exchange.rs` does not need.
+/// A file's name and the header fields that `exchange/protocol.rs` does not need.
 #[derive(Clone, PartialEq, Debug)]
 pub struct FileInfo {
     name: OsString,

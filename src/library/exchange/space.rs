@@ -4,9 +4,9 @@ use std::io::{self, Read};
 
 use super::folder::{FileInfo, Folder, Name, Scan, SharedFile};
 use super::outcome::Exchanged;
+use super::protocol::{Erasures, ExchangeIo, Header, Kind, exchange};
 use crate::model::Versions;
 use crate::process::Call;
-use crate::replica::exchange::{Erasures, ExchangeIo, Header, Kind, exchange};
 use crate::replica::{self, BatchOutcome, VersionRow};
 use crate::store::{self, Space, Store};
 use crate::writer::{Error, ErrorKind, Result};

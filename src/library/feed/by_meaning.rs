@@ -18,12 +18,12 @@ use super::run::{BATCH_SIZE, Report, Run};
 use super::series::Series;
 use crate::beliefs::{BeliefFilter, Groups};
 use crate::model::codec::{digest, encode};
-use crate::model::similarity::Neighbor;
 use crate::model::{
     self, Change, Digest, NewDescription, Opinion, Part, Pattern, PatternId, Quote, ReplicaId,
     Snapshot,
 };
 use crate::platform::environment;
+use crate::similarity::Neighbor;
 use crate::store::Observation;
 use crate::tombstone::{Admission, EpisodeTimes, Evidence, TombstoneIndex};
 use crate::writer::{Result, milliseconds};

@@ -2,8 +2,8 @@
 //! writes would otherwise count as manual.
 
 use super::run::{BATCH_SIZE, Spaces};
+use crate::erasure::parse_dot;
 use crate::model::{Change, Dot, Embedding, EpisodeId, NewDescription, Pattern, without_opinion};
-use crate::replica::erasure::parse_dot;
 use crate::store::timestamped;
 use crate::tombstone::retracted;
 use crate::writer::Result;

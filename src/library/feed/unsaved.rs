@@ -4,8 +4,8 @@
 use super::erasures::ErasureFilter;
 use super::handle::Feed;
 use crate::beliefs::{BeliefFilter, Groups};
-use crate::model::similarity::Neighbor;
 use crate::model::{self, Quote, Snapshot};
+use crate::similarity::Neighbor;
 use crate::store::Observation;
 use crate::tombstone::{Admission, Evidence, TombstoneIndex};
 use crate::writer::Result;

@@ -3,8 +3,6 @@
 //! The string types check their limits on construction and on deserialization, so every value in
 //! memory is valid.
 
-pub(super) mod spaces;
-
 use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;

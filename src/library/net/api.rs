@@ -12,8 +12,9 @@ use super::proto::wire::{NAME_MAX, check_zone};
 use super::settings::{Settings, parse_addresses, parse_peer_address, parse_peer_with_port};
 use super::transport::DEFAULT_PORT;
 use crate::keys::{KeyFileUse, Keyring};
-use crate::model::{SavedSpaces, ServerLimits, SpaceName};
+use crate::model::SpaceName;
 use crate::process::{Capability, Joined, NetworkCall, PreparedNetwork};
+use crate::spaces::{SavedSpaces, ServerLimits};
 use crate::store::{Cluster, NodeSpaces, SpacePolicy, Ticket};
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 

@@ -29,9 +29,10 @@ use super::settings::{Settings, parse_addresses};
 use super::transport::{
     DEFAULT_PORT, Ports, Separation, Transport, available, unsupported_address,
 };
+use crate::model::ReplicaId;
 use crate::model::codec::encode_fields;
-use crate::model::{ReplicaId, ServerLimits};
 use crate::process::Local;
+use crate::spaces::ServerLimits;
 use crate::writer::{JournalCursor, Own, Result, Writer};
 
 /// How long a clone waits after it has failed to take new ids, for example on a full disk.

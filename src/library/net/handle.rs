@@ -20,10 +20,10 @@ use super::proto::{ClusterKey, Command, SharedTicket, Ticket};
 use super::request::{Query, Reply, Request};
 use super::resolver;
 use super::settings::{Settings, parse_address, parse_addresses};
+use crate::erasure::{self, Erasure};
 use crate::model::SpaceName;
 use crate::model::codec::encode;
 use crate::process::{Local, Network, NetworkCall, decode};
-use crate::replica::erasure::{self, Erasure};
 use crate::writer::{Error, ErrorKind, Result, Writer, lock};
 
 /// The driver answers most requests at once, unless the machine is overloaded.

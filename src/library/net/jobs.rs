@@ -10,8 +10,8 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::member_list::{self, Reader};
 use super::proto::{Job, JobResult};
+use crate::erasure;
 use crate::model::{PatternId, SpaceName};
-use crate::replica::erasure;
 use crate::writer::{Result, SpaceReplica, Writer, lock};
 
 pub struct Jobs {

@@ -8,8 +8,9 @@ use super::error::cannot_start;
 use super::handle::Handle;
 use super::persist::Files;
 use super::settings::Settings;
-use crate::model::{Channel, SpaceName};
+use crate::model::SpaceName;
 use crate::process::{Local, PreparedNetwork};
+use crate::spaces::Channel;
 use crate::writer::{Error, ErrorReason, Result, lock};
 
 /// How often a node without a key looks at its key file, which costs a few small reads.

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use super::proto::Saved;
 use crate::directory::PrivateFile;
 use crate::keys::{KeyFileUse, Keyring, Membership, NETWORK_KEY, PEERS, record_exchange};
-use crate::model::SavedSpaces;
 use crate::process::Admission;
+use crate::spaces::SavedSpaces;
 use crate::writer::{Error, Result};
 
 /// The file that holds [`Saved::spaces`]. Older versions would omit that field when they rewrite

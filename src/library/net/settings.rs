@@ -8,7 +8,8 @@ use libp2p::multiaddr::Protocol;
 use super::error::invalid;
 use super::proto::links::address::{is_dialable, tcp};
 use super::resolver::Host;
-use crate::model::{ServerLimits, SpaceName};
+use crate::model::SpaceName;
+use crate::spaces::ServerLimits;
 use crate::writer::Result;
 
 /// See the fields of [`Config`](crate::Config).

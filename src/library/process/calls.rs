@@ -19,12 +19,12 @@ use super::request::Effect::{self, Control, Read, Upkeep, Write};
 use super::request::{LONG, SHORT, call_enum, decode};
 use super::status::{Incarnations, QuickStatus, Status};
 use crate::deletion::{EngineWrites, Shows, SpaceErasure, continuations};
+use crate::erasure::{self, Erasure, Progress, Review};
 use crate::model::codec::{encode, encode_fields};
 use crate::model::{
     Change, Digest, Dot, EpisodeId, Hash4, Key, Metadata, Pattern, PatternId, ReplicaId, SpaceName,
     Text, Versions,
 };
-use crate::replica::erasure::{self, Erasure, Progress, Review};
 use crate::replica::{BatchOutcome, Client, Next, Position, Response, State, VersionRow};
 use crate::search::{SearchHit, Selection};
 use crate::writer::{

@@ -81,7 +81,7 @@ network_calls! {
     erase = Erase(keys: Vec<Key>) -> String, Control, SHORT;
     /// Lists which nodes have completed an erasure.
     erased = Erased(request: String) -> Vec<ErasedNode>, Read, SHORT;
-    /// Sends new erasure requests to the other nodes: see `replica/erasure/list.rs`.
+    /// Sends new erasure requests to the other nodes: see `erasure/list.rs`.
     share = Share -> (), Control, SHORT;
     replicas = Replicas -> BTreeMap<String, String>, Read, SHORT;
     sync = Sync(address: String, wait: Duration) -> Synced, Control, wait.saturating_add(SHORT);

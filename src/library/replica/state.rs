@@ -151,7 +151,7 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// Reads a whole pattern from the index. Skips the read if the Merkle tree shows that the
     /// pattern does not exist.
-    pub(super) fn stored(&self, key: &Key) -> io::Result<Option<Stored>> {
+    pub fn stored(&self, key: &Key) -> io::Result<Option<Stored>> {
         if !self.has(key) {
             return Ok(None);
         }

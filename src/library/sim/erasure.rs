@@ -15,11 +15,11 @@ use self::node::Node;
 use self::transport::{File, Pull};
 use super::disk::Keep;
 use super::{Random, Totals};
+use crate::erasure::{self, ALL_PATTERNS, Erasure};
 use crate::model::codec::digest;
 use crate::model::{
     Change, Dot, EpisodeId, Label, NewDescription, Observation, PatternId, SpaceName, Text,
 };
-use crate::replica::erasure::{self, ALL_PATTERNS, Erasure};
 use crate::replica::{Storage, VersionRow};
 
 /// The number of spaces, and of pattern ids in each. Few ids make concurrent writes likely.

@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::cluster::{Cluster, Result, SPACE};
 use super::disk::Medium;
 use super::oracle::lost;
+use crate::exchange::protocol::{Erasures, ExchangeIo, Header, Kind, Rows, Shared, exchange};
 use crate::model::{Actor, Dot, Hash4, Versions};
-use crate::replica::exchange::{Erasures, ExchangeIo, Header, Kind, Rows, Shared, exchange};
 use crate::replica::{BatchOutcome, Memory, Replica, Rule, State, VersionRow};
 
 /// The number of exchange rounds after which all nodes must have converged.

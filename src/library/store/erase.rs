@@ -1,7 +1,7 @@
 //! Erasing patterns from the disks of all nodes.
 //!
 //! An erasure removes the patterns, rewrites the local files, and asks every other node to rewrite
-//! its files once it has applied the removals. `replica/erasure.rs` has the protocol.
+//! its files once it has applied the removals. `erasure.rs` has the protocol.
 
 use std::collections::BTreeSet;
 use std::thread::sleep;
@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use super::handle::Store;
 use super::space::{Space, parse_ids, timestamped};
 use super::transport::Versions;
+use crate::erasure::{ALL_PATTERNS, Erasure, PATTERNS_MAX, REMOVAL_BATCH};
 use crate::model::codec::key;
 use crate::model::{Change, Digest, Dot, EpisodeId, PatternId, SpaceName};
 use crate::platform::environment;
 use crate::process::ErasedNode;
 use crate::process::{Call, NetworkCall};
-use crate::replica::erasure::{ALL_PATTERNS, Erasure, PATTERNS_MAX, REMOVAL_BATCH};
 use crate::tombstone::{Erased, ErasedHeader, SharedEpisodes, is_sentinel};
 use crate::writer::{Error, ErrorKind, Result, milliseconds, random};
 

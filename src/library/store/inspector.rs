@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use super::patterns::Partition;
 use super::space::Space;
 use crate::deletion::Shows;
+use crate::erasure::{ALL_PATTERNS, Erasure, Progress};
 use crate::model::codec::key;
 use crate::model::{DIMENSIONS_MAX, Key, Pattern, PatternId};
 use crate::process::{Call, Local};
-use crate::replica::erasure::{ALL_PATTERNS, Erasure, Progress};
 use crate::storage::cache_directory;
 use crate::writer::{EmbeddingMatrix, PastChange, Result};
 

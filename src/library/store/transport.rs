@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use super::observation::Observation;
 use super::space::Space;
+use crate::erasure::Erasure;
 use crate::model::codec::{Sequence, digest, encode};
 use crate::model::{self, Digest, Event, Key, ReplicaId, SpaceName};
 use crate::process::Call;
-use crate::replica::erasure::Erasure;
 use crate::replica::{BatchOutcome, Memory, Outcome, Replica, Storage, VersionRow};
 use crate::writer::{Error, ErrorKind, Result};
 

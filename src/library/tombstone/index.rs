@@ -17,8 +17,8 @@ use super::record::Tombstone;
 use super::sentinel::{Sentinel, holds_digests};
 use super::threshold::Threshold;
 use super::unmatched::Unmatched;
-use crate::model::similarity::{Neighbor, cosine_to_dot, quantize, similarity};
 use crate::model::{self, Change, Digest, EpisodeId, Part, Pattern, PatternId, Snapshot};
+use crate::similarity::{Neighbor, cosine_to_dot, quantize, similarity};
 
 /// An upper bound on the error that quantizing an embedding to bytes adds to a similarity.
 const QUANTIZATION_ERROR: i32 = 1 << 20;

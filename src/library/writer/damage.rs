@@ -13,9 +13,10 @@ use super::error::Result;
 use super::handle::Writer;
 use super::reads::estimated_size;
 use super::restrictions::unless_dropped;
+use crate::erasure;
 use crate::model::codec::key;
 use crate::model::{Key, PatternId, SpaceName};
-use crate::replica::{Excerpt, erasure};
+use crate::replica::Excerpt;
 use crate::storage::{Detail, Reader, lock};
 use crate::tombstone::space_of;
 

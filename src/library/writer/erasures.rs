@@ -1,4 +1,4 @@
-//! Gives the erasure protocol of `replica/erasure.rs` access to the spaces of a store.
+//! Gives the erasure protocol of `erasure.rs` access to the spaces of a store.
 
 use std::sync::atomic::Ordering;
 
@@ -6,9 +6,9 @@ use super::error::{Error, Result};
 use super::handle::Writer;
 use super::restrictions::unless_dropped;
 use super::system::{milliseconds, random};
+use crate::erasure::{ALL_PATTERNS, EVENTS_MAX, Erasure, ErasureIo};
 use crate::model::{Change, Key, SpaceName};
 use crate::platform::environment;
-use crate::replica::erasure::{ALL_PATTERNS, EVENTS_MAX, Erasure, ErasureIo};
 use crate::replica::{self, AnyReplica};
 use crate::storage::lock;
 

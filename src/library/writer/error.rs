@@ -7,8 +7,9 @@ use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Invalid, SpaceName, list_spaces};
+use crate::model::{Invalid, SpaceName};
 use crate::replica;
+use crate::spaces::list_spaces;
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 

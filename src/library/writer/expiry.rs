@@ -20,8 +20,9 @@ use super::handle::Writer;
 use super::thread::WriterThread;
 use super::thread::index_source::IndexSource;
 use super::thread::job::OWN_COMMIT;
+use crate::erasure;
 use crate::model::{Key, SpaceName};
-use crate::replica::{Storage, erasure};
+use crate::replica::Storage;
 use crate::tombstone::{expire, holds_digests};
 
 /// Delay before the first sweep. Most commands exit sooner, and so do not pay for one.

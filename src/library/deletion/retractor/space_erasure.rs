@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::erasure::{self, ALL_PATTERNS, Erasure, REMOVAL_BATCH};
 use crate::model::{Actor, Change, Dot, EpisodeId, PatternId, SpaceName};
 use crate::platform::environment;
 use crate::replica::Position;
-use crate::replica::erasure::{self, ALL_PATTERNS, Erasure, REMOVAL_BATCH};
 use crate::tombstone::space_of;
 use crate::writer::{Result, Writer, milliseconds};
 

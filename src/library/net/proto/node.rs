@@ -32,8 +32,8 @@ use super::sync::neighbor::close_stream;
 use super::sync::offer::ReceivedOffer;
 use super::sync::spaces::Spaces;
 use super::wire::{CONTACTS_MAX, Contact, Hello, NAME_MAX, NodeInfo, node_key};
+use crate::erasure;
 use crate::model::{ReplicaId, SpaceName};
-use crate::replica::erasure;
 
 /// How often partners are chosen when no placement has changed, to follow failures and recoveries.
 /// A choice visits every known node, so the interval grows with the cluster, within these bounds.

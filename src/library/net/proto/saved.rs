@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::links::overlay::NodeKey;
 use super::wire::peer_id_as_text;
-use crate::model::{ReplicaId, SavedSpaces, SpaceName};
+use crate::model::{ReplicaId, SpaceName};
 use crate::process::{Admission, Decision};
+use crate::spaces::SavedSpaces;
 
 /// The persistent state of a node, apart from its keys.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]

@@ -52,7 +52,7 @@ pub struct VersionRow {
 
 impl VersionRow {
     /// The dot of the actor's last applied event.
-    pub(in crate::replica) fn dot(&self) -> Dot {
+    pub fn dot(&self) -> Dot {
         Dot {
             actor: self.actor,
             counter: self.events,

@@ -7,9 +7,9 @@ use serde::Serialize;
 
 use super::node::Node;
 use super::{HOUR_SECS, History, Marker, PATTERNS, Result, SPACES, member_list, space};
+use crate::erasure::{self, ErasureIo, RETENTION_SECS};
 use crate::model::PatternId;
 use crate::model::codec::encode;
-use crate::replica::erasure::{self, ErasureIo, RETENTION_SECS};
 use crate::replica::{Record, Storage};
 use crate::sim::cluster::pattern;
 use crate::sim::disk::Disk;

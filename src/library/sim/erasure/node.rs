@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::checks::markers_in_log;
 use super::{Marker, member_list};
+use crate::erasure::{self, ALL_PATTERNS, Cleanup, Erasure, ErasureIo, Review};
 use crate::model::{Change, Key, PatternId, ReplicaId, SpaceName};
-use crate::replica::erasure::{self, ALL_PATTERNS, Cleanup, Erasure, ErasureIo, Review};
 use crate::replica::{self, AnyReplica, Error, Replica, Storage};
 use crate::sim::Random;
 use crate::sim::disk::{Disk, Keep, Medium};

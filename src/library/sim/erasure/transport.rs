@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{History, Result, member_list};
-use crate::model::{SpaceName, Versions};
-use crate::replica::erasure::{self, Review};
-use crate::replica::exchange::{
+use crate::erasure::{self, Review};
+use crate::exchange::protocol::{
     Erasures, ExchangeIo, Header, Shared, exchange, is_obsolete_after_rotation,
 };
+use crate::model::{SpaceName, Versions};
 use crate::replica::{
     BatchOutcome, Client, Error, Next, Outcome, Protocol, Replica, Response, Server, VersionRow,
 };

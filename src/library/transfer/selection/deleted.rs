@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::{Dumps, Unit};
+use crate::erasure::{ErasedSpaces, Erasure};
 use crate::model::SpaceName;
 use crate::model::codec::key;
 use crate::process::Call;
-use crate::replica::erasure::{ErasedSpaces, Erasure};
 use crate::tombstone::{ErasedHeader, space_of};
 use crate::transfer::parse::Dump;
 use crate::writer::{ErrorKind, Result};

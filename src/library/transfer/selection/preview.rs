@@ -5,8 +5,8 @@ use std::io;
 use serde_json::Value;
 
 use super::{Dumps, Unit};
+use crate::erasure::ErasedSpaces;
 use crate::model::{EpisodeId, Pattern, PatternId};
-use crate::replica::erasure::ErasedSpaces;
 use crate::store::Space;
 use crate::transfer::clones::count_hidden_confidences;
 use crate::transfer::lines::PatternLine;

@@ -1,5 +1,5 @@
 //! Schedules the exchange of erasure requests between the store and the member list, and reports
-//! which nodes have completed a request. `replica/erasure/list.rs` defines the exchange.
+//! which nodes have completed a request. `erasure/list.rs` defines the exchange.
 
 use std::collections::BTreeSet;
 use std::time::Instant;

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use crate::model::SpaceName;
 use crate::model::codec::encode;
-use crate::model::{Channel, SavedSpaces, SpaceName};
 use crate::net::proto::wire::{SpaceSet, hash64, space_key};
+use crate::spaces::{Channel, SavedSpaces};
 use crate::tombstone;
 
 /// The spaces that [`SavedSpaces`] allows for peers, minus the dropped ones, indexed for lookups.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use libp2p::{Multiaddr, PeerId};
 
-use crate::model::{SavedSpaces, SpaceName};
+use crate::model::SpaceName;
 use crate::net::error::{invalid, own_peer};
 use crate::net::proto::context::Context;
 use crate::net::proto::ids::CallId;
@@ -26,6 +26,7 @@ use crate::net::proto::output::{Action, DialTarget, Job, Output, Response};
 use crate::net::proto::placement::directory::Directory;
 use crate::net::proto::wire::{check_zone, node_key};
 use crate::process::{Decision, Joined};
+use crate::spaces::SavedSpaces;
 use crate::writer::{Error, ErrorKind, Result};
 
 #[derive(Default)]

@@ -24,7 +24,7 @@ use super::schedule::Schedule;
 use super::session::{CHANGE_DELAY, CHECK_INTERVAL, Session, Urgency};
 use super::stored::Stored;
 use super::topics::{SUBSCRIBED_MAX, Subscription};
-use crate::model::{SavedSpaces, SpaceName};
+use crate::model::SpaceName;
 use crate::net::proto::backoff::jitter;
 use crate::net::proto::cluster::Cluster;
 use crate::net::proto::context::{Context, Safeguard};
@@ -36,6 +36,7 @@ use crate::net::proto::wire::{
     Availability, CONTACTS_MAX, Contact, Hello, SpaceKey, SpaceSet, space_key,
 };
 use crate::replica::Outcome;
+use crate::spaces::SavedSpaces;
 use crate::tombstone;
 use crate::writer::Journal;
 

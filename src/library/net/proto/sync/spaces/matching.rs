@@ -10,7 +10,7 @@ use std::time::Instant;
 use libp2p::PeerId;
 
 use super::{Missing, Spaces};
-use crate::model::{SPACES_MAX, STORED_SPACES_MAX, SpaceName};
+use crate::model::SpaceName;
 use crate::net::proto::cluster::{Cluster, KnownNode, Wants};
 use crate::net::proto::context::{Context, Safeguard};
 use crate::net::proto::links::peer::GossipUse;
@@ -22,6 +22,7 @@ use crate::net::proto::sync::offer::{
 };
 use crate::net::proto::sync::topics::{SETTINGS, Subscription};
 use crate::net::proto::wire::{Availability, HelloLimit};
+use crate::spaces::{SPACES_MAX, STORED_SPACES_MAX};
 use crate::tombstone;
 
 /// The most spaces that one job creates, besides their tombstone spaces. Writes wait for that job.

@@ -13,7 +13,7 @@
 use super::request::{Erasure, ErasureIo};
 use super::stored::{read_patterns, write};
 use crate::model::{Change, SpaceName};
-use crate::replica::state::AnyReplica;
+use crate::replica::AnyReplica;
 use crate::tombstone::{is_sentinel, space_of};
 
 /// The number of patterns per write when a space is emptied. Other writers wait for each.

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::codec::{digest, encode};
 use crate::model::{Change, Digest, Dot, Invalid, Key, PatternId, SpaceName, Versions};
-use crate::replica::error::Result;
-use crate::replica::state::AnyReplica;
+use crate::replica::AnyReplica;
+use crate::replica::{ALL_PATTERNS, Result};
 
 /// How long a request is in force: 90 days. A node that is offline for longer is dropped from the
 /// roster anyway.
@@ -20,9 +20,6 @@ pub const EVENTS_MAX: usize = 500;
 pub const PATTERNS_MAX: usize = 25_000;
 /// Maximum number of keys in a request. A pattern that has a tombstone takes two.
 pub const KEYS_MAX: usize = 2 * PATTERNS_MAX;
-/// A key that stands for all patterns of a space, so that a request erases their whole history.
-/// Earlier versions rewrite their log for any request, and forward this key like any other.
-pub const ALL_PATTERNS: Key = Digest([0; 16]);
 /// A key that marks a request for a whole space, whose digest is another key: see `whole.rs`.
 pub(super) const WHOLE_SPACE: Key = Digest([0xff; 16]);
 

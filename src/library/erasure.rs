@@ -11,14 +11,14 @@
 //!
 //! 1. A replica never logs an entry that it has already removed. Events are applied in causal
 //!    order, so they cannot bring one, and a catch-up leaves such entries out of the states that it
-//!    fetches: see `traces.rs`.
+//!    fetches: see `replica/traces.rs`.
 //! 2. Whenever a replica comes to have the events of a request, the store rewrites its log if that
 //!    holds anything removed from the patterns, and purges its derived files: see `review.rs`.
 //!
 //! Concurrent and later writes are not covered. They survive, along with the ids that they name.
 //! `whole.rs` extends a request to everything that a space has held.
 //!
-//! `list.rs` replicates requests through the member list, `replica/exchange.rs` through a shared
+//! `list.rs` replicates requests through the member list, `exchange/protocol.rs` through a shared
 //! folder, and `stored.rs` encodes them as patterns. All I/O goes through [`ErasureIo`].
 
 mod list;
@@ -27,14 +27,14 @@ mod review;
 mod stored;
 #[cfg(test)]
 mod tests;
-mod traces;
 mod whole;
 
+pub use crate::replica::ALL_PATTERNS;
 pub use list::{acknowledgements, share};
 pub use request::ErasedSpaces;
 #[cfg(feature = "internals")]
 pub use request::RETENTION_SECS;
-pub use request::{ALL_PATTERNS, EVENTS_MAX, Erasure, ErasureIo, PATTERNS_MAX};
+pub use request::{EVENTS_MAX, Erasure, ErasureIo, PATTERNS_MAX};
 pub use review::{Cleanup, Progress, Review};
 pub use stored::{add, current, parse_dot, space};
 pub use whole::{REMOVAL_BATCH, is_vacant};

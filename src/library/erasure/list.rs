@@ -25,9 +25,9 @@ use super::stored::{
     self, Episodes, Held, cite, decode, fields, plan_additions, read_held, values,
 };
 use crate::model::{Change, EpisodeId, Invalid, PatternId, SpaceName};
-use crate::replica::error;
-use crate::replica::state::Replica;
-use crate::replica::storage::Storage;
+use crate::replica;
+use crate::replica::Replica;
+use crate::replica::Storage;
 
 /// The prefix that the ids of notices and archives have in common.
 const COMMON_PREFIX: &str = "eras";
@@ -48,7 +48,7 @@ const ARCHIVE_EPISODES: usize = 4096;
 pub fn acknowledgements<S: Storage>(
     list: &Replica<S>,
     request: &PatternId,
-) -> error::Result<BTreeSet<String>> {
+) -> replica::Result<BTreeSet<String>> {
     let episodes = list.entries(request)?.into_episodes();
     let prefix = match decode(request, 0, episodes.iter().map(EpisodeId::as_str)) {
         Some(erasure) if erasure.is_whole() => VACATED,

@@ -2,14 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use crate::erasure::request::{DAY_SECS, Erasure, ErasureIo};
+use crate::erasure::review::{Cleanup, Review};
+use crate::erasure::stored::{add, cite};
 use crate::model::codec::key;
 use crate::model::{Change, Dot, Key, PatternId, ReplicaId, SpaceName};
-use crate::replica::erasure::request::{DAY_SECS, Erasure, ErasureIo};
-use crate::replica::erasure::review::{Cleanup, Review};
-use crate::replica::erasure::stored::{add, cite};
-use crate::replica::error::{Error, Result};
-use crate::replica::memory::Memory;
-use crate::replica::state::{AnyReplica, Replica};
+use crate::replica::{AnyReplica, Error, Memory, Replica, Result};
 
 /// The first second of a day.
 pub const START: u64 = 1_000 * DAY_SECS;

@@ -20,15 +20,16 @@ use std::sync::Arc;
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
-use super::request::{ALL_PATTERNS, Erasure, ErasureIo, RETENTION_SECS, WHOLE_SPACE};
+use super::request::{Erasure, ErasureIo, RETENTION_SECS, WHOLE_SPACE};
 use super::stored::{Episodes, Held, cite, read_held, space, values, write};
 use super::whole;
-use crate::model::codec::{digest, encode, unique_dot};
-use crate::model::{Change, Digest, Dot, Key, PatternId, SpaceName};
-use crate::replica::error;
-use crate::replica::rules::Rule;
-use crate::replica::state::AnyReplica;
-use crate::replica::storage::Position;
+use crate::model::codec::{digest, encode};
+use crate::model::{Change, Digest, Key, PatternId, SpaceName};
+use crate::replica;
+use crate::replica::ALL_PATTERNS;
+use crate::replica::AnyReplica;
+use crate::replica::Position;
+use crate::replica::Rule;
 
 /// Prefix of the mark that holds the stamp of a completed request.
 const STAMP: &str = "stamp-";
@@ -261,11 +262,11 @@ fn review<I: ErasureIo>(io: &mut I, held: Vec<Held>) -> Result<Vec<Reviewed>, I:
     let spaces = concerned.keys().cloned().collect();
     let read = move |space: &SpaceName, replica: &AnyReplica| {
         let (name, requests) = &concerned[space];
-        let standing = |&at: &usize| Ok((at, *name, replica.standing(*name, &erasures[at])?));
+        let standing = |&at: &usize| Ok((at, *name, standing(replica, *name, &erasures[at])?));
         requests
             .iter()
             .map(standing)
-            .collect::<error::Result<Vec<_>>>()
+            .collect::<replica::Result<Vec<_>>>()
     };
     for standings in io.read_each(spaces, read)? {
         for (at, name, standing) in standings {
@@ -328,48 +329,35 @@ struct Standing {
     lost: Vec<Key>,
 }
 
-impl AnyReplica<'_> {
-    /// Returns `None` if this replica, of the space with the digest `name`, is missing a removal.
-    fn standing(&self, name: Digest, erasure: &Erasure) -> error::Result<Option<Standing>> {
-        // Without events, only the absence of the patterns shows that they were removed.
-        let has_patterns = || self.is_merging() || erasure.keys.iter().any(|key| self.has(key));
-        if erasure.events.is_empty() && has_patterns() {
-            return Ok(None);
-        }
-
-        let mut events = 0;
-        for (_, dot) in erasure.events.iter().filter(|(space, _)| *space == name) {
-            match self.count_events_with(dot)? {
-                0 => return Ok(None),
-                count => events += count,
-            }
-        }
-
-        let mut lost = Vec::new();
-        if erasure.keys.contains(&ALL_PATTERNS) {
-            lost.extend(self.lost.keys());
-        }
-        Ok(Some(Standing {
-            generation: self.storage.generation(),
-            forks: self.forks.len(),
-            events,
-            is_damaged: erasure.keys.iter().any(|key| self.may_have_lost(key)),
-            lost,
-        }))
+/// Returns `None` if `replica`, of the space with the digest `name`, is missing a removal.
+fn standing(
+    replica: &AnyReplica,
+    name: Digest,
+    erasure: &Erasure,
+) -> replica::Result<Option<Standing>> {
+    // Without events, only the absence of the patterns shows that they were removed.
+    let has_patterns = || replica.is_merging() || erasure.keys.iter().any(|key| replica.has(key));
+    if erasure.events.is_empty() && has_patterns() {
+        return Ok(None);
     }
 
-    /// Counts the applied events that were written with this dot. A fork can produce several.
-    fn count_events_with(&self, dot: &Dot) -> error::Result<usize> {
-        if !self.forks.contains(&dot.actor) {
-            return Ok(self.has_applied(dot).into());
+    let mut events = 0;
+    for (_, dot) in erasure.events.iter().filter(|(space, _)| *space == name) {
+        match replica.count_events_with(dot)? {
+            0 => return Ok(None),
+            count => events += count,
         }
-
-        // Each event of a forked actor has a row of its own.
-        let mut count = 0;
-        for row in self.versions.iter().filter(|row| row.counter == 1) {
-            let unique = self.newest(*row.actor);
-            count += usize::from(unique_dot(dot, self.storage.hash(&unique)?) == unique);
-        }
-        Ok(count)
     }
+
+    let mut lost = Vec::new();
+    if erasure.keys.contains(&ALL_PATTERNS) {
+        lost.extend(replica.lost().keys());
+    }
+    Ok(Some(Standing {
+        generation: replica.storage().generation(),
+        forks: replica.forks().len(),
+        events,
+        is_damaged: erasure.keys.iter().any(|key| replica.may_have_lost(key)),
+        lost,
+    }))
 }

@@ -8,8 +8,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::ids::SpaceName;
-use super::ids::spaces::list_spaces;
+use super::limits::list_spaces;
+use crate::model::SpaceName;
 
 /// A way in which a space leaves this machine: see [`SavedSpaces::allows`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -22,11 +22,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::erasure::{Erasure, Progress};
-use super::events::BatchOutcome;
-use super::pull::message::VersionRow;
+use crate::erasure::{Erasure, Progress};
 use crate::model::codec::{digest, encode, unique_dot};
 use crate::model::{Actor, Digest, Dot, Hash4, PatternId, SpaceName, Versions};
+use crate::replica::{BatchOutcome, VersionRow};
 
 /// A snapshot replaces a space's other files once their total size exceeds both this many bytes and
 /// half of the last snapshot.

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::request::{Erasure, ErasureIo, ID_PREFIX};
 use crate::model::codec::digest;
 use crate::model::{Actor, Change, Dot, EpisodeId, Invalid, Key, PatternId, SpaceName};
-use crate::replica::state::AnyReplica;
+use crate::replica::AnyReplica;
 
 /// Prefixes of the fields that hold a request's pattern keys and removal events.
 const KEY: &str = "key-";

@@ -5,7 +5,7 @@
 
 use fearless_simd::{Level, dispatch};
 
-use super::ids::PatternId;
+use crate::model::PatternId;
 
 /// The norm of a quantized vector, chosen so that a dot product fits in 32 bits.
 pub const NORM: f64 = 32_767.0;

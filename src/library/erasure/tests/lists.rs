@@ -1,17 +1,15 @@
 //! The requests and confirmations in the member list.
 
 use super::node::{Node, START, id, name};
-use crate::model::codec::digest;
-use crate::model::{Actor, Digest, Dot};
-use crate::replica::erasure::list::{acknowledgements, share};
-use crate::replica::erasure::request::{
+use crate::erasure::list::{acknowledgements, share};
+use crate::erasure::request::{
     DAY_SECS, EVENTS_MAX, ErasedSpaces, Erasure, PATTERNS_MAX, RETENTION_SECS,
 };
-use crate::replica::erasure::stored::{add, current, read_patterns};
-use crate::replica::erasure::whole::is_vacant;
-use crate::replica::error::Error;
-use crate::replica::pull::client::Client;
-use crate::replica::pull::server::pull_with;
+use crate::erasure::stored::{add, current, read_patterns};
+use crate::erasure::whole::is_vacant;
+use crate::model::codec::digest;
+use crate::model::{Actor, Digest, Dot};
+use crate::replica::{Client, Error, pull_with};
 use crate::tombstone::{BY_MEANING, space_of};
 
 const LIST: &str = "members";

@@ -4,12 +4,15 @@ use std::collections::btree_map;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::request::ALL_PATTERNS;
-use crate::model::codec::content_digest;
+use super::error::Result;
+use super::state::{DAMAGED_LOG, Replica};
+use super::storage::{Position, Record, State, Storage};
+use crate::model::codec::{content_digest, unique_dot};
 use crate::model::{Content, Digest, Dot, Entries, Entry, Key, PatternId};
-use crate::replica::error::Result;
-use crate::replica::state::{DAMAGED_LOG, Replica};
-use crate::replica::storage::{Position, Record, State, Storage};
+
+/// A key that stands for all patterns of a space, so that a request erases their whole history.
+/// Earlier versions rewrite their log for any request, and forward this key like any other.
+pub const ALL_PATTERNS: Key = Digest([0; 16]);
 
 /// A scan returns once it has read this many bytes of the log, so that writes can run in between.
 const PAGE_BYTES: Position = 1024 * 1024;
@@ -17,7 +20,7 @@ const PAGE_BYTES: Position = 1024 * 1024;
 impl<S: Storage + ?Sized> Replica<S> {
     /// Drops the parts of a peer's state that this replica has removed. A merge would ignore them,
     /// so its result is the same.
-    pub(in crate::replica) fn without_removed(&self, mut state: State) -> Result<State> {
+    pub fn without_removed(&self, mut state: State) -> Result<State> {
         let key = self.key(&state.pattern);
         if self.has_lost_entries(&key) || self.has_own_damage() {
             return Ok(state);
@@ -37,8 +40,23 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// Whether an entry that the pattern is missing may be lost instead of removed.
-    pub(super) fn may_have_lost(&self, key: &Key) -> bool {
+    pub fn may_have_lost(&self, key: &Key) -> bool {
         self.has_lost_entries(key) || self.has_damaged_log()
+    }
+
+    /// Counts the applied events that were written with this dot. A fork can produce several.
+    pub fn count_events_with(&self, dot: &Dot) -> Result<usize> {
+        if !self.forks.contains(&dot.actor) {
+            return Ok(self.has_applied(dot).into());
+        }
+
+        // Each event of a forked actor has a row of its own.
+        let mut count = 0;
+        for row in self.versions.iter().filter(|row| row.counter == 1) {
+            let unique = self.newest(*row.actor);
+            count += usize::from(unique_dot(dot, self.storage.hash(&unique)?) == unique);
+        }
+        Ok(count)
     }
 
     /// Scans the first page of `range` in the log. Returns the keys among `keys` of the patterns
@@ -49,7 +67,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     ///
     /// Returns [`ALL_PATTERNS`] alone if a record is damaged, or if `keys` contains it and any
     /// pattern has such a record.
-    pub(super) fn find_traces(
+    pub fn find_traces(
         &self,
         keys: &BTreeSet<Key>,
         range: Range<Position>,

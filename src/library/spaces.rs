@@ -1,0 +1,8 @@
+//! The rules for a store's spaces as a whole: how many it can have, and which of them may leave
+//! this machine. This module performs no I/O.
+
+mod limits;
+mod policy;
+
+pub use limits::{NAMED_SPACES_MAX, SPACES_MAX, STORED_SPACES_MAX, list_spaces};
+pub use policy::{Channel, SavedSpaces, ServerLimits, Withheld};

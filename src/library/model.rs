@@ -42,12 +42,12 @@ pub use ids::{
 pub use invalid::{DIMENSIONS_MAX, EPISODES_MAX, Invalid};
 pub use metadata::Metadata;
 pub use observation::{ContentDigests, Observation};
-pub use opinion::{Author, Opinion, Ratio, Summary, TIME_MAX};
+pub use opinion::{Author, Opinion, Ratio, Summary, TIME_MAX, system_time};
 pub use part::Part;
-pub(crate) use pattern::EpisodeForm;
 pub use pattern::contribution::Contribution;
 pub use pattern::large::large_episodes;
+pub use pattern::limits::PackingLimits;
 pub use pattern::value::{Field, FieldValue, WrittenValue};
-pub use pattern::{Growth, Pattern, Snapshot};
+pub use pattern::{EpisodeForm, Growth, Pattern, Snapshot, Sources};
 pub use planned::Planned;
 pub use size::{Size, TotalSize};

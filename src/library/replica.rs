@@ -14,7 +14,6 @@
 
 mod apply;
 mod clones;
-#[cfg(feature = "internals")]
 mod crdt;
 mod digests;
 mod error;
@@ -35,17 +34,14 @@ mod traces;
 mod write;
 
 pub use apply::Applied;
-#[cfg(feature = "net")]
 pub use apply::Verified;
+pub use crdt::NotNext;
 pub use error::{Error, Result};
 pub use events::BatchOutcome;
-#[cfg(feature = "internals")]
 pub use memory::Index;
 pub use memory::{Archive, Memory};
 pub use pull::client::Client;
-#[cfg(any(feature = "net", feature = "internals"))]
 pub use pull::message::Protocol;
-#[cfg(feature = "internals")]
 pub use pull::message::{Abridgement, Listing, Piece};
 pub use pull::message::{Next, Outcome, Request, Response, VersionRow};
 pub use pull::server::{Server, pull_with};
@@ -53,10 +49,8 @@ pub use rewrite::Rewrite;
 pub use rules::Rule;
 #[cfg(feature = "internals")]
 pub use rules::without;
-#[cfg(feature = "internals")]
 pub use state::Random;
 pub use state::{AnyReplica, Replica};
-#[cfg(feature = "internals")]
 pub use storage::{CatchUp, Fetched};
 pub use storage::{
     EventHashes, Excerpt, InPlace, IndexChange, Leaf, Loaded, Lost, Merge, Place, Places, Position,

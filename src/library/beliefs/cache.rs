@@ -188,11 +188,9 @@ impl BeliefCache {
 
             let member_patterns = members.iter().filter_map(visible).map(Arc::as_ref);
             debug_assert!(member_patterns.clone().all(Pattern::is_whole));
-            let with_id = |pattern| {
-                Arc::new(Pattern {
-                    id: id.clone(),
-                    ..pattern
-                })
+            let with_id = |mut pattern: Pattern| {
+                pattern.id = id.clone();
+                Arc::new(pattern)
             };
             let pattern = match &members[..] {
                 [only] if *only == id => visible(only).cloned(),

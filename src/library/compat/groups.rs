@@ -71,11 +71,9 @@ fn combine(patterns: Vec<Pattern>) -> Option<PatternGroup> {
     let confidence = mean(&patterns, |pattern| pattern.confidence);
     let strength = mean(&patterns, |pattern| pattern.strength);
     let mut patterns = patterns.into_iter();
-    let mut combined = Pattern {
-        confidence,
-        strength,
-        ..patterns.next()?
-    };
+    let mut combined = patterns.next()?;
+    combined.confidence = confidence;
+    combined.strength = strength;
     for pattern in patterns {
         combined.episodes.extend(pattern.episodes);
         combined.is_conflict |= pattern.is_conflict;

@@ -38,7 +38,7 @@ impl Entries {
     }
 
     /// Applies only the removals of an event.
-    pub(crate) fn apply_removals(&mut self, event: &Event) {
+    pub fn apply_removals(&mut self, event: &Event) {
         for (dot, removed) in &event.removes {
             if let Some(entry) = self.0.get_mut(dot) {
                 entry.remove(&removed.parts);
@@ -50,14 +50,14 @@ impl Entries {
     }
 
     /// Adds an entry, unless it is empty.
-    pub(crate) fn insert(&mut self, dot: Dot, entry: Entry) {
+    pub fn insert(&mut self, dot: Dot, entry: Entry) {
         if !entry.is_empty() {
             self.0.insert(dot, entry);
         }
     }
 
     /// Adds one or more episodes to an entry, which is created if it is missing.
-    pub(crate) fn add_episodes(&mut self, dot: Dot, new: impl IntoIterator<Item = EpisodeId>) {
+    pub fn add_episodes(&mut self, dot: Dot, new: impl IntoIterator<Item = EpisodeId>) {
         let episodes = &mut self.0.entry(dot).or_default().episodes;
         if episodes.is_empty() {
             // Collecting sorted ids is faster than inserting them.
@@ -236,7 +236,7 @@ impl Entries {
             .fold(DescriptionParts::NONE, DescriptionParts::or)
     }
 
-    pub(crate) fn has_text(&self) -> bool {
+    pub fn has_text(&self) -> bool {
         self.descriptions().any(|each| each.text.is_some())
     }
 

@@ -41,7 +41,7 @@ fn well_formed<'de, D: Deserializer<'de>>(
 
 impl Entry {
     /// Packs the given episodes, opinions and descriptions into as few entries as possible.
-    pub(crate) fn pack(
+    pub fn pack(
         mut episodes: BTreeSet<EpisodeId>,
         opinions: impl IntoIterator<Item = Opinion>,
         descriptions: impl IntoIterator<Item = Description>,
@@ -122,7 +122,7 @@ impl Entry {
     }
 
     /// Removes the given parts, which may leave the entry empty.
-    pub(crate) fn remove(&mut self, parts: &Parts) {
+    pub fn remove(&mut self, parts: &Parts) {
         let Parts::Some {
             episodes,
             opinion,

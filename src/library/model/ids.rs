@@ -31,7 +31,7 @@ const ENGINE: u64 = 0x00e6_e61e << 40;
 
 impl Actor {
     /// Creates an actor for manual writes from a random number.
-    pub(crate) fn new(random: u64) -> Self {
+    pub fn new(random: u64) -> Self {
         // One in 16 million random numbers carries the engine tag by chance.
         if Self(random).is_engine() {
             Self(!random)
@@ -53,7 +53,7 @@ impl Actor {
     }
 
     /// Whether this actor is from [`Actor::restoring`] with `author`.
-    pub(crate) fn restores(self, author: ReplicaId) -> bool {
+    pub fn restores(self, author: ReplicaId) -> bool {
         Self::restoring(author, self.0 << 24) == self
     }
 
@@ -77,7 +77,7 @@ const CLONE_BITS: u64 = 0xff_ffff;
 
 impl ReplicaId {
     /// Creates an id from a random number.
-    pub(crate) fn new(random: u64) -> Self {
+    pub fn new(random: u64) -> Self {
         if Self(random).has_namesakes() {
             Self(!random)
         } else {
@@ -86,14 +86,14 @@ impl ReplicaId {
     }
 
     /// Derives the id that all stores with this replica name have.
-    pub(crate) fn from_name(name: &str) -> Self {
+    pub fn from_name(name: &str) -> Self {
         let hash = blake3::derive_key("consilience 4 replica name", name.as_bytes());
         let bytes = hash[..6].iter();
         Self(bytes.fold(NAMED, |id, byte| id << 8 | u64::from(*byte)))
     }
 
     /// Creates the id that a clone with this one takes when it separates.
-    pub(crate) fn separated(self, random: Self) -> Self {
+    pub fn separated(self, random: Self) -> Self {
         if self.has_namesakes() {
             Self(YIELDED << 48 | self.0 & NAME_BITS | random.0 & CLONE_BITS)
         } else {
@@ -102,8 +102,7 @@ impl ReplicaId {
     }
 
     /// If the store has yielded its replica name, returns a narrow range with the id of that name.
-    #[cfg(feature = "net")]
-    pub(crate) fn yielded_name(self) -> Option<std::ops::RangeInclusive<Self>> {
+    pub fn yielded_name(self) -> Option<std::ops::RangeInclusive<Self>> {
         let first = NAMED << 48 | self.0 & NAME_BITS;
         (self.0 >> 48 == YIELDED).then_some(Self(first)..=Self(first | CLONE_BITS))
     }
@@ -113,7 +112,7 @@ impl ReplicaId {
         matches!(self.0 >> 48, NAMED | YIELDED)
     }
 
-    pub(crate) fn is_named(self) -> bool {
+    pub fn is_named(self) -> bool {
         self.0 >> 48 == NAMED
     }
 }
@@ -207,20 +206,6 @@ impl fmt::Debug for Digest {
 
 /// A pattern's key in the Merkle tree: a digest of its space name and id.
 pub type Key = Digest;
-
-impl Key {
-    /// Splits all keys into `count` ranges, but at least 1 and at most 256. Each has its first key
-    /// and that of the next range. Keys are hashes, so the ranges are about equally full.
-    pub(crate) fn ranges(count: usize) -> impl Iterator<Item = (Self, Option<Self>)> {
-        let count = count.clamp(1, 256);
-        let start = move |number: usize| {
-            let mut key = Self::default();
-            key.0[0] = u8::try_from(256 * number / count).ok()?;
-            Some(key)
-        };
-        (0..count).filter_map(move |number| Some((start(number)?, start(number + 1))))
-    }
-}
 
 macro_rules! text {
     ($(#[$doc:meta])* $name:ident, $what:literal, $max:expr, allows_nul: $nul:literal) => {
@@ -342,14 +327,29 @@ fn is_digest(text: Option<&str>) -> bool {
 }
 
 impl SpaceName {
+    /// Returns whether the name starts with a dot, which marks local-only and internal spaces.
+    pub fn is_local(&self) -> bool {
+        self.0.starts_with('.')
+    }
+
+    /// Returns whether this is the tombstone space of a replicated space. Such a space is
+    /// replicated too.
+    pub fn is_of_removed(&self) -> bool {
+        is_digest(self.0.strip_prefix(REMOVED))
+    }
+}
+
+// These methods serve the library, and are not part of its API.
+#[doc(hidden)]
+impl SpaceName {
     /// Returns the name of a cluster's membership space; see `net/member_list.rs`.
-    pub(crate) fn membership_space(cluster: Digest) -> Self {
+    pub fn membership_space(cluster: Digest) -> Self {
         Self(format!("{MEMBERS}{cluster}").into())
     }
 
     /// Returns the name of this space's tombstone space; see `tombstone/record.rs`. `digest` is the
     /// digest of this space's name.
-    pub(crate) fn tombstone_space(&self, digest: Digest) -> Self {
+    pub fn tombstone_space(&self, digest: Digest) -> Self {
         // An extra dot marks the tombstones of a local space, which are not replicated.
         let dot = if self.is_local() { "." } else { "" };
         Self(format!("{dot}{REMOVED}{digest}").into())
@@ -357,12 +357,12 @@ impl SpaceName {
 
     /// Returns the name of a space that every version replicates and hides, because it looks like a
     /// tombstone space.
-    pub(crate) fn hidden(digest: Digest) -> Self {
+    fn hidden(digest: Digest) -> Self {
         Self(format!("{REMOVED}{digest}").into())
     }
 
     /// Returns the name of the space behind `Cluster::settings`.
-    pub(crate) fn settings() -> Self {
+    pub fn settings() -> Self {
         let hash = blake3::hash(b"\0consilience 2 settings");
         Self::hidden(Digest(
             *hash
@@ -374,41 +374,27 @@ impl SpaceName {
 
     /// Returns the name under which a dump holds private settings. A load skips them, also in
     /// earlier versions, because the name looks like that of a membership space.
-    pub(crate) fn private_settings() -> Self {
+    pub fn private_settings() -> Self {
         Self::membership_space(Digest(Default::default()))
-    }
-
-    /// Returns whether the name starts with a dot, which marks local-only and internal spaces.
-    pub fn is_local(&self) -> bool {
-        self.0.starts_with('.')
     }
 
     /// If this space holds the local records of a feed, returns the name of the space that the feed
     /// reports to.
-    #[doc(hidden)]
     pub fn feed_target(&self) -> Option<&str> {
         // The name of an engine contains no slash, but the name of a space may.
         Some(self.0.strip_prefix(FEED)?.rsplit_once('/')?.0)
     }
 
-    pub(crate) fn is_membership_space(&self) -> bool {
+    pub fn is_membership_space(&self) -> bool {
         is_digest(self.0.strip_prefix(MEMBERS))
     }
 
-    /// Returns whether this is the tombstone space of a replicated space. Such a space is
-    /// replicated too.
-    pub fn is_of_removed(&self) -> bool {
-        is_digest(self.0.strip_prefix(REMOVED))
-    }
-
     /// Returns whether the store keeps this space for itself: it is hidden, or belongs to a feed.
-    #[doc(hidden)]
     pub fn is_internal(&self) -> bool {
         self.is_hidden() || self.feed_target().is_some()
     }
 
     /// Returns whether this is an internal space that is hidden from applications.
-    #[doc(hidden)]
     pub fn is_hidden(&self) -> bool {
         self.is_membership_space()
             || is_digest(self.0.trim_start_matches('.').strip_prefix(&REMOVED[1..]))

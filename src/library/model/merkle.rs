@@ -109,7 +109,6 @@ impl Tree {
         self.root.len()
     }
 
-    #[cfg(feature = "internals")]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

@@ -3,8 +3,6 @@
 //! Metadata is stored as JSON text. The constructors sort object keys, so equal objects have equal
 //! bytes and digests.
 
-use std::collections::BTreeSet;
-use std::slice;
 use std::sync::Arc;
 
 use serde::de::{DeserializeOwned, Error as _};
@@ -63,28 +61,6 @@ impl Metadata {
     pub fn get<T: DeserializeOwned>(&self) -> Result<T, Invalid> {
         serde_json::from_str(&self.0).map_err(|error| invalid(&error))
     }
-
-    /// Returns the index terms: one `name:value` term per field, or per element of an array. A
-    /// pattern matches a filter if it has all of the filter's terms.
-    pub(crate) fn terms(&self) -> BTreeSet<String> {
-        let fields: Map<String, Value> = self.get().unwrap_or_default();
-        let terms = fields.iter().flat_map(|(name, value)| {
-            let values = value
-                .as_array()
-                .map_or(slice::from_ref(value), Vec::as_slice);
-            values.iter().map(move |value| Self::term(name, value))
-        });
-        terms.collect()
-    }
-
-    /// Formats an index term. Equal numbers such as 1 and 1.0 produce the same term.
-    pub(crate) fn term(name: &str, value: &Value) -> String {
-        let whole = value
-            .as_f64()
-            .filter(|number| number.fract() == 0.0 && number.abs() < 1e15);
-        let value = whole.map_or_else(|| value.to_string(), |number| format!("{number:.0}"));
-        format!("{}:{value}", Value::from(name))
-    }
 }
 
 fn invalid(error: &serde_json::Error) -> Invalid {
@@ -128,7 +104,6 @@ mod tests {
         ]
         .map(|text| Metadata::from_json(text).unwrap());
         assert_eq!(a, b);
-        assert_eq!(a.terms(), b.terms());
     }
 
     #[test]
@@ -138,21 +113,5 @@ mod tests {
         }
         let long = |length| Metadata::new(&BTreeMap::from([("a", "x".repeat(length))]));
         assert!(long(Metadata::MAX - 8).is_ok() && long(Metadata::MAX - 7).is_err());
-    }
-
-    #[test]
-    fn filters_match_array_elements() {
-        let found = Metadata::from_json(r#"{"tags": ["a", 2.0], "n": 1}"#)
-            .unwrap()
-            .terms();
-        for (wanted, is_found) in [
-            (r#"{"tags":"a","n":1.0}"#, true),
-            (r#"{"tags":[2,"a"]}"#, true),
-            (r#"{"tags":["a","n"]}"#, false),
-            ("{}", true),
-        ] {
-            let wanted = Metadata::from_json(wanted).unwrap().terms();
-            assert_eq!(wanted.is_subset(&found), is_found, "{wanted:?}");
-        }
     }
 }

@@ -66,7 +66,7 @@ impl Observation {
     }
 
     /// Drops the text if it quotes an episode that is not cited, or that `is_kept` rejects.
-    pub(crate) fn retain_quote(&mut self, is_kept: impl Fn(&EpisodeId) -> bool) {
+    pub fn retain_quote(&mut self, is_kept: impl Fn(&EpisodeId) -> bool) {
         let is_kept = |episode: &str| self.episodes.get(episode).is_some_and(&is_kept);
         if let Some(description) = &mut self.description {
             description
@@ -363,7 +363,7 @@ pub struct ContentDigests {
 
 impl NewDescription {
     /// Hashes the content blobs as those of `pattern`.
-    pub(crate) fn digests(&self, pattern: &PatternId) -> ContentDigests {
+    pub fn digests(&self, pattern: &PatternId) -> ContentDigests {
         let [embedding, text, metadata] = self
             .contents()
             .map(|content| Some(content_digest(pattern, &content?)));
@@ -385,7 +385,7 @@ impl NewDescription {
 
     /// Converts to a stored description and its content blobs, paired with their digests. If
     /// `may_omit_stamp` is set, `stamp` is left out when that lets the description use format 1.
-    pub(crate) fn to_stored(
+    pub fn to_stored(
         &self,
         digests: ContentDigests,
         weight: u32,

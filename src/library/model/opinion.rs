@@ -4,6 +4,7 @@
 //! evidence-weighted mean, in integers so that all replicas get identical results.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -68,6 +69,11 @@ impl TryFrom<u32> for Ratio {
 /// times.
 pub const TIME_MAX: u64 = 253_402_207_200_000;
 
+/// Converts milliseconds since the Unix epoch to a `SystemTime`.
+pub fn system_time(milliseconds: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(milliseconds)
+}
+
 /// The author of a local write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Author {
@@ -128,17 +134,17 @@ pub(super) fn time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D:
 
 impl Opinion {
     /// Returns the strength, unless it only repeats the confidence, as it does by default.
-    pub(crate) fn own_strength(&self) -> Option<f64> {
+    pub fn own_strength(&self) -> Option<f64> {
         (self.confidence != Some(self.strength)).then(|| self.strength.get())
     }
 
     /// The earliest timestamp with which another opinion of the replica outranks this one.
-    pub(crate) fn next_time(&self) -> u64 {
+    pub fn next_time(&self) -> u64 {
         (self.at + 1).min(TIME_MAX)
     }
 
     /// Returns the sort key for the opinions of one replica: the timestamp, then tie-breakers.
-    pub(crate) fn order(&self) -> (u64, u32, Option<Ratio>, Ratio) {
+    pub fn order(&self) -> (u64, u32, Option<Ratio>, Ratio) {
         (self.at, self.weight, self.confidence, self.strength)
     }
 }

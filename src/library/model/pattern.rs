@@ -8,6 +8,7 @@
 
 pub mod contribution;
 pub mod large;
+pub mod limits;
 mod packed;
 mod provenance;
 pub mod value;
@@ -15,6 +16,7 @@ pub mod value;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
@@ -27,11 +29,11 @@ use super::entries::Entries;
 use super::ids::{Digest, EpisodeId, Label, PatternId, ReplicaId, Text};
 use super::metadata::Metadata;
 use super::observation::Observation;
-use super::opinion::{Opinion, Summary, newest_opinions, summaries};
+use super::opinion::{Opinion, Summary, newest_opinions, summaries, system_time};
 use super::part::Part;
 
 /// An immutable map of all patterns in a space by id, returned by
-/// [`Space::snapshot`](crate::Space::snapshot).
+/// `Space::snapshot`.
 pub type Snapshot = Arc<BTreeMap<PatternId, Arc<Pattern>>>;
 
 /// A pattern as seen by applications. Identical on all replicas that have the same events.
@@ -55,7 +57,8 @@ pub struct Pattern {
     pub is_conflict: bool,
     /// The latest timestamp written by any replica, in Unix milliseconds.
     #[serde(default, rename = "last_observed")]
-    pub(crate) observed_at: Option<u64>,
+    #[doc(hidden)]
+    pub observed_at: Option<u64>,
     /// The full text. Among concurrent texts, manual writes win over engine writes, and then the
     /// text with the most evidence wins.
     #[serde(default)]
@@ -68,13 +71,15 @@ pub struct Pattern {
     /// evidence wins and `is_conflict` is set. [`Pattern::values`] has them all.
     #[serde(default)]
     pub metadata: Option<Metadata>,
+    /// What the store needs to combine and filter patterns.
     #[serde(default)]
-    pub(crate) sources: Box<Sources>,
+    #[doc(hidden)]
+    pub sources: Box<Sources>,
 }
 
 /// Provenance needed to combine patterns into a belief.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Sources {
+pub struct Sources {
     /// The newest opinion of each replica.
     pub opinions: Vec<Opinion>,
     /// Whether any episode or description was written manually rather than by an engine.
@@ -103,7 +108,7 @@ pub(crate) struct Sources {
 
 /// Where the episodes of a [`Pattern`] are: see `pattern/large.rs`.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub(crate) enum EpisodeForm {
+pub enum EpisodeForm {
     #[default]
     Listed,
     Packed(PackedEpisodes),
@@ -133,8 +138,31 @@ pub struct Growth {
 }
 
 impl Pattern {
+    /// Returns the ids of the replicas that have written one of `other_texts`, and not `text`.
+    pub fn authors_of_other_texts(&self) -> impl Iterator<Item = String> {
+        self.sources.dissenters.iter().map(ToString::to_string)
+    }
+
+    /// Returns when the pattern was last observed: the latest time written by any replica, so all
+    /// replicas agree on it. Returns `None` if no write has recorded a time, as for a pattern that
+    /// has only episodes.
+    pub fn last_observed(&self) -> Option<SystemTime> {
+        self.observed_at.map(system_time)
+    }
+
+    /// Returns the id of each replica that has written a confidence or strength, and when it last
+    /// did so. A store reports its own id as `Status::replica`. Any member can forge these values.
+    pub fn observers(&self) -> impl Iterator<Item = (String, SystemTime)> {
+        let opinions = self.sources.opinions.iter();
+        opinions.map(|opinion| (opinion.replica.to_string(), system_time(opinion.at)))
+    }
+}
+
+// These methods serve the library, and are not part of its API.
+#[doc(hidden)]
+impl Pattern {
     /// Resolves entries into a pattern. Calls `content` once for each referenced content blob.
-    pub(crate) fn read<E>(
+    pub fn read<E>(
         id: PatternId,
         entries: Entries,
         mut content: impl FnMut(&Digest) -> Result<Option<Content>, E>,
@@ -192,7 +220,7 @@ impl Pattern {
 
     /// Brings an earlier state of a pattern up to date. Returns `None` if the pattern has to be
     /// read again instead.
-    pub(crate) fn grown(mut self, growth: &Growth) -> Option<Self> {
+    pub fn grown(mut self, growth: &Growth) -> Option<Self> {
         // The first entry of an engine changes how the manual episodes are listed.
         if self.sources.has_manual_writes && self.sources.manual_episodes.is_none() {
             return None;
@@ -214,7 +242,7 @@ impl Pattern {
     }
 
     /// Returns the pattern that `observation` would create if `replica` wrote it at the time `now`.
-    pub(crate) fn from_observation(observation: Observation, replica: ReplicaId, now: u64) -> Self {
+    pub fn from_observation(observation: Observation, replica: ReplicaId, now: u64) -> Self {
         let at = observation.at.unwrap_or(now);
         let episode_count = u32::try_from(observation.episodes.len()).unwrap_or(u32::MAX);
         let opinion = observation.opinion.map(|(confidence, strength)| Opinion {
@@ -249,8 +277,30 @@ impl Pattern {
         }
     }
 
+    /// Returns a pattern with only the id, the opinions and the time of this one.
+    #[must_use]
+    pub fn only_opinions(&self) -> Self {
+        Self {
+            id: self.id.clone(),
+            episodes: BTreeSet::new(),
+            confidence: self.confidence,
+            strength: self.strength,
+            label: None,
+            embedding: None,
+            is_conflict: false,
+            observed_at: self.observed_at,
+            text: None,
+            other_texts: Vec::new(),
+            metadata: None,
+            sources: Box::new(Sources {
+                opinions: self.sources.opinions.clone(),
+                ..Sources::default()
+            }),
+        }
+    }
+
     /// Copies everything except for the episodes.
-    pub(crate) fn without_episodes(&self) -> Self {
+    pub fn without_episodes(&self) -> Self {
         Self {
             id: self.id.clone(),
             episodes: BTreeSet::new(),
@@ -274,17 +324,13 @@ impl Pattern {
         }
     }
 
-    /// Returns the ids of the replicas that have written one of `other_texts`, and not `text`.
-    pub fn authors_of_other_texts(&self) -> impl Iterator<Item = String> {
-        self.sources.dissenters.iter().map(ToString::to_string)
-    }
-
-    pub(crate) fn texts(&self) -> impl Iterator<Item = &Text> {
+    /// Iterates over `text` and `other_texts`.
+    pub fn texts(&self) -> impl Iterator<Item = &Text> {
         self.text.iter().chain(&self.other_texts)
     }
 
     /// Drops the texts that quote an episode that `is_kept` rejects.
-    pub(crate) fn retain_quotes(&mut self, is_kept: impl Fn(&str) -> bool) {
+    pub fn retain_quotes(&mut self, is_kept: impl Fn(&str) -> bool) {
         let others = std::mem::take(&mut self.other_texts);
         let texts = self.text.take().into_iter().chain(others).enumerate();
         let (indexes, texts): (Vec<_>, Vec<_>) = texts
@@ -302,7 +348,7 @@ impl Pattern {
 
     /// Combines several patterns. The id and embedding come from the first pattern, and the most
     /// informative label and text win. Only the newest opinion of each replica counts.
-    pub(crate) fn combine<'a>(patterns: impl Iterator<Item = &'a Self> + Clone) -> Option<Self> {
+    pub fn combine<'a>(patterns: impl Iterator<Item = &'a Self> + Clone) -> Option<Self> {
         let mut combined = patterns.clone().next()?.clone();
         if patterns.clone().nth(1).is_none() {
             return Some(combined);
@@ -365,7 +411,7 @@ impl Pattern {
 
     /// Returns the embedding used to group this pattern into a belief. Unlike the weighted mean, it
     /// is stable as evidence accumulates.
-    pub(crate) fn meaning(&self) -> Option<&[f32]> {
+    pub fn meaning(&self) -> Option<&[f32]> {
         self.sources
             .first_embedding
             .as_ref()

@@ -8,6 +8,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+#[cfg(feature = "internals")]
+use crate::model::PackingLimits;
+
 /// A size that tests lower, so that little data reaches the code for large stores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Limit {
@@ -45,7 +48,7 @@ pub trait Environment: Send + Sync {
         None
     }
 
-    /// The value of a size limit.
+    /// The value of a size limit, which must not change.
     fn limit(&self, _limit: Limit) -> Option<usize> {
         None
     }
@@ -98,14 +101,26 @@ pub(crate) fn current() -> Option<Arc<dyn Environment>> {
 /// Replaces the environment of this thread until the next call.
 #[cfg(feature = "internals")]
 pub fn enter(environment: Arc<dyn Environment>) {
+    let default = PackingLimits::DEFAULT;
+    let limit = |limit, default| environment.limit(limit).unwrap_or(default);
+    let packing = PackingLimits {
+        large_pattern: limit(Limit::LargePattern, default.large_pattern),
+        chunk: limit(Limit::PackedChunk, default.chunk),
+    };
+
+    packing.enter();
     CURRENT.set(Some(environment));
 }
 
 /// Wraps the function of a new thread, so that it runs in the environment of this one.
 pub(crate) fn inherit<T>(run: impl FnOnce() -> T) -> impl FnOnce() -> T {
+    #[cfg(feature = "internals")]
     let environment = current();
     move || {
-        CURRENT.set(environment);
+        #[cfg(feature = "internals")]
+        if let Some(environment) = environment {
+            enter(environment);
+        }
         run()
     }
 }

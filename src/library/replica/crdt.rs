@@ -1,7 +1,7 @@
 //! A replica as a CRDT, in the traits of the `crdts` crate.
 //!
 //! [`CvRDT`] merges two states, and [`CmRDT`] applies one event. Both run the code that nodes run,
-//! so `tests/replication/crdt_laws.rs` checks the laws of the real merge. The traits cannot report
+//! so `tests/crdt/laws.rs` checks the laws of the real merge. The traits cannot report
 //! a storage error, so only in-memory replicas implement them.
 
 use std::convert::Infallible;
@@ -9,10 +9,28 @@ use std::convert::Infallible;
 use crdts::{CmRDT, CvRDT};
 
 use super::apply::{Applied, Verified};
-use super::error::Error;
+use super::error::{Error, Result};
 use super::memory::Memory;
+use super::pull::client::Client;
+use super::pull::message::{Outcome, Protocol};
+use super::pull::server::pull_with;
 use super::state::Replica;
+use super::storage::Storage;
 use crate::model::Event;
+
+impl<S: Storage> Replica<S> {
+    /// Pulls from `peer` in process, with the same protocol that nodes use over the network, and
+    /// completes any merge.
+    pub fn pull_from<T: Storage>(&mut self, peer: &mut Replica<T>) -> Result<Outcome> {
+        let mut client = Client::new(Protocol::V9);
+        let outcome = pull_with(peer, |response| match response {
+            None => client.pull(self),
+            Some(response) => client.receive(self, response),
+        })?;
+        self.merge_all()?;
+        Ok(outcome)
+    }
+}
 
 /// After a fork, `a.merge(b)` may be incomplete until `b` has merged `a`.
 impl CvRDT for Replica<Memory> {

@@ -6,8 +6,6 @@ use std::cell::Cell;
 /// A rule that replication depends on. For each there is a history in `tests/replication`,
 /// `tests/durability/blocks.rs` or `tests/simulation/erasures.rs` that fails without it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-// Some rules are only checked by the simulator.
-#[cfg_attr(not(feature = "internals"), allow(dead_code))]
 pub enum Rule {
     /// An event is applied only directly after the previous one of its actor.
     InOrder,

@@ -5,27 +5,13 @@ use std::sync::Weak;
 
 use super::error::Result;
 use super::memory::{Index, Memory};
-use super::pull::client::Client;
-use super::pull::message::{Outcome, Protocol};
-use super::pull::server::{Server, pull_with};
+use super::pull::server::Server;
 use super::rewrite::Rewrite;
 use super::state::{Random, Replica};
 use super::storage::{Loaded, Position, Record, Storage};
 use crate::model::{Digest, Key, PatternId, Versions};
 
 impl<S: Storage> Replica<S> {
-    /// Pulls from `peer` in process, with the same protocol that nodes use over the network, and
-    /// completes any merge.
-    pub fn pull_from<T: Storage>(&mut self, peer: &mut Replica<T>) -> Result<Outcome> {
-        let mut client = Client::new(Protocol::V9);
-        let outcome = pull_with(peer, |response| match response {
-            None => client.pull(self),
-            Some(response) => client.receive(self, response),
-        })?;
-        self.merge_all()?;
-        Ok(outcome)
-    }
-
     /// Compacts a log that no other replica shares, by dropping the records before `until`. Keeps
     /// the states fetched by an unfinished catch-up, and does nothing during a merge.
     pub fn truncate(&mut self, until: Position) -> Result<()> {
@@ -87,11 +73,6 @@ impl<S: Storage> Replica<S> {
             Some(cached) => Ok(cached == self.vector_digest()?),
             None => Ok(true),
         }
-    }
-
-    /// Whether the replica has no patterns.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
     }
 
     /// Mutable access to the storage.

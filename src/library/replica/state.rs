@@ -238,6 +238,11 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.digests.len()
     }
 
+    /// Whether the replica has no patterns.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// The version vector of all applied events.
     pub fn versions(&self) -> &Versions {
         &self.versions

@@ -130,7 +130,7 @@ pub struct State {
 }
 
 impl State {
-    pub(crate) fn drop_unreferenced_contents(&mut self) {
+    pub fn drop_unreferenced_contents(&mut self) {
         let referenced = self.entries.contents();
         self.contents
             .retain(|content| referenced.contains(&content_digest(&self.pattern, content)));
@@ -575,7 +575,9 @@ pub trait Storage {
     /// Drops the records before `until`, although some may be retained. The caller must already
     /// have rewritten any data that is still needed.
     #[cfg(feature = "internals")]
-    fn truncate(&mut self, until: Position) -> io::Result<()>;
+    fn truncate(&mut self, _until: Position) -> io::Result<()> {
+        Ok(())
+    }
     /// Starts a new log file, so that all records before the current end can be dropped.
     #[cfg(feature = "internals")]
     fn start_file(&mut self) -> io::Result<()> {

@@ -182,7 +182,7 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// Turns a planned change into one or more events and records them. The first event carries all
     /// additions and later ones only removals, so no new data is lost if a crash prevents the rest.
-    pub(crate) fn write_plan(
+    pub fn write_plan(
         &mut self,
         id: &PatternId,
         plan: Planned,

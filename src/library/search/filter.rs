@@ -20,6 +20,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::index::fields::{Field, elements};
+use super::index::terms::terms;
 use crate::model::{Metadata, Pattern};
 use crate::writer::{Error, ErrorKind, Result};
 
@@ -165,7 +166,7 @@ impl Filter {
     pub fn fields(fields: &Metadata) -> Self {
         let condition = Condition::Fields {
             fields: fields.clone(),
-            terms: fields.terms(),
+            terms: terms(fields),
         };
         Self(Tree::leaf(condition, fields.as_str().len()))
     }
@@ -205,7 +206,7 @@ impl Filter {
         };
         let metadata = pattern.metadata.as_ref();
         tree.root.matches(&Subject {
-            terms: metadata.map(Metadata::terms).unwrap_or_default(),
+            terms: metadata.map(terms).unwrap_or_default(),
             fields: metadata
                 .and_then(|metadata| metadata.get().ok())
                 .unwrap_or_default(),

@@ -23,6 +23,7 @@ pub mod keys;
 pub mod posting_list;
 pub mod runs;
 pub mod scan;
+pub mod terms;
 pub mod update;
 
 use std::collections::{BTreeMap, BTreeSet};

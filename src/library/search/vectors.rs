@@ -356,15 +356,14 @@ fn cosine(a: &[f32], b: &[f32]) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::Random;
 
     #[test]
     fn the_coarse_pass_rules_out_most_rows_that_share_a_direction() {
-        let mut random = Random::new(1);
+        let mut random = fastrand::Rng::with_seed(1);
         let mut noise = |weight: f32| -> Vec<f32> {
-            let value = |number| f32::from(u8::try_from(number).unwrap()) / 100.0 - 1.0;
+            let value = |number: u8| f32::from(number) / 100.0 - 1.0;
             (0..128)
-                .map(|_| weight * value(random.below(201)))
+                .map(|_| weight * value(random.u8(..=200)))
                 .collect()
         };
         let common = noise(1.0);

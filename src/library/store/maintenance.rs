@@ -12,9 +12,9 @@ use super::cluster::peer_id::PeerId;
 use super::format0;
 use super::handle::Store;
 use super::space::parse_ids;
-use crate::model::SpaceName;
+use crate::model::{SpaceName, system_time};
 use crate::process::{Call, Capability, ErasedNode, Incarnations};
-use crate::writer::{Damage, milliseconds, time};
+use crate::writer::{Damage, milliseconds};
 use crate::writer::{ErrorKind, ErrorReason, Result};
 
 /// The operations that keep a store healthy, returned by [`Store::maintenance`].
@@ -214,7 +214,7 @@ impl Maintenance<'_> {
     pub fn incarnations(&self) -> Result<Vec<SystemTime>> {
         let starts = self.store.incarnations()?.starts.into_iter();
         let starts = starts.filter(|start| start.at > 0);
-        Ok(starts.map(|start| time(start.at)).collect())
+        Ok(starts.map(|start| system_time(start.at)).collect())
     }
 
     pub(crate) fn separate_from(&self, copied: Option<u64>) -> Result<Option<PeerId>> {

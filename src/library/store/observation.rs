@@ -10,12 +10,12 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    self, Embedding, EpisodeId, Invalid, Label, Metadata, NewDescription, Pattern, PatternId,
-    Quote, Ratio, Text,
+    self, Embedding, EpisodeId, Invalid, Label, Metadata, NewDescription, PatternId, Quote, Ratio,
+    Text,
 };
 use crate::platform::environment;
 use crate::writer::{Error, Result};
-use crate::writer::{Writes, milliseconds, time};
+use crate::writer::{Writes, milliseconds};
 
 /// A write to one pattern, typically the result of a consolidation run.
 ///
@@ -280,21 +280,5 @@ pub(crate) fn warn_about_dropped_fields(dropped: &BTreeSet<&str>) {
     if !dropped.is_empty() {
         let fields = dropped.iter().copied().collect::<Vec<_>>().join(", ");
         tracing::warn!("ignored observation fields: {fields}");
-    }
-}
-
-impl Pattern {
-    /// Returns when the pattern was last observed: the latest time written by any replica, so all
-    /// replicas agree on it. Returns `None` if no write has recorded a time, as for a pattern that
-    /// has only episodes.
-    pub fn last_observed(&self) -> Option<SystemTime> {
-        self.observed_at.map(time)
-    }
-
-    /// Returns the id of each replica that has written a confidence or strength, and when it last
-    /// did so. See [`Status::replica`](crate::Status::replica). Any member can forge these values.
-    pub fn observers(&self) -> impl Iterator<Item = (String, SystemTime)> {
-        let opinions = self.sources.opinions.iter();
-        opinions.map(|opinion| (opinion.replica.to_string(), time(opinion.at)))
     }
 }

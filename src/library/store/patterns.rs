@@ -9,8 +9,7 @@ use crate::model::codec::key;
 use crate::model::{Key, Pattern};
 use crate::platform::environment;
 use crate::process::Call;
-use crate::writer::Page;
-use crate::writer::Result;
+use crate::writer::{Page, Result, key_ranges};
 
 /// An iterator over the patterns of a space, returned by [`Space::iter`].
 pub struct Patterns {
@@ -60,7 +59,7 @@ impl Partition {
             end,
             page: Vec::new().into_iter(),
         };
-        Key::ranges(count).map(partition).collect()
+        key_ranges(count).map(partition).collect()
     }
 }
 

@@ -14,7 +14,7 @@ use super::space::{Space, parse_ids, timestamped};
 use crate::model::codec::{encode, event_hash};
 use crate::model::{
     Actor, Change, Dot, EPISODES_MAX, Entries, Entry, EpisodeId, Event, Hash4, Key, Label, Pattern,
-    PatternId, Planned, Removed, Stamp, Text, drop_excess_episodes,
+    PatternId, Planned, Removed, Stamp, Text, drop_excess_episodes, system_time,
 };
 use crate::platform::environment;
 use crate::process::{Call, Capability};
@@ -22,7 +22,7 @@ use crate::replica::State;
 use crate::tombstone::{
     Tombstone, TombstoneIndex, expire, has_lost_text, keeps_content, real_embedding, real_label,
 };
-use crate::writer::{Error, ErrorKind, Result, milliseconds, random, time};
+use crate::writer::{Error, ErrorKind, Result, milliseconds, random};
 
 /// The most episodes that a pattern in the trash can have. The rest of the limit is reserved for
 /// the tombstone's marker episodes: a few for the removal, and one for each of up to 100 similar
@@ -244,15 +244,13 @@ impl Trash<'_> {
 
         let episodes = record.removed.iter();
         let episodes = episodes.filter(|episode| record.is_restorable(episode));
-        let pattern = Pattern {
-            label: real_label(tombstone).cloned(),
-            episodes: episodes.cloned().collect(),
-            embedding: real_embedding(tombstone).cloned(),
-            ..tombstone.clone()
-        };
+        let mut pattern = tombstone.clone();
+        pattern.label = real_label(tombstone).cloned();
+        pattern.episodes = episodes.cloned().collect();
+        pattern.embedding = real_embedding(tombstone).cloned();
         Ok(Some(Forgotten {
             pattern,
-            at: time(at),
+            at: system_time(at),
             by,
         }))
     }

@@ -205,23 +205,7 @@ impl Erased {
 /// Returns what remains of a suppressed pattern: its opinions, if any of them is manual.
 fn manual_opinion(pattern: &Pattern) -> Option<Arc<Pattern>> {
     pattern.sources.manual_episodes.as_ref()?;
-    let mut remainder = Pattern {
-        id: pattern.id.clone(),
-        episodes: BTreeSet::new(),
-        confidence: pattern.confidence,
-        strength: pattern.strength,
-        label: None,
-        embedding: None,
-        is_conflict: false,
-        observed_at: pattern.observed_at,
-        text: None,
-        other_texts: Vec::new(),
-        metadata: None,
-        sources: Box::default(),
-    };
-    let opinions = &pattern.sources.opinions;
-    remainder.sources.opinions.clone_from(opinions);
-    Some(Arc::new(remainder))
+    Some(Arc::new(pattern.only_opinions()))
 }
 
 fn is_empty(pattern: &Pattern) -> bool {

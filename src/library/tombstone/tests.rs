@@ -247,12 +247,15 @@ fn after_retraction(markers: &[Marker], pattern: Pattern) -> Option<BTreeSet<Epi
     }
 }
 
+fn without_embedding(id: &str, cited: &str) -> Pattern {
+    let mut pattern = stored(id, cited, RAIN);
+    pattern.embedding = None;
+    pattern
+}
+
 #[test]
 fn a_pattern_loses_a_retracted_episode_and_is_hidden_if_nothing_else_is_left() {
-    let bare = |cited| Pattern {
-        embedding: None,
-        ..stored("a", cited, RAIN)
-    };
+    let bare = |cited| without_embedding("a", cited);
     assert_eq!(after_retraction(&[], bare("1 2")), Some(episodes("2")));
     assert_eq!(
         after_retraction(&[], stored("a", "1", RAIN)),
@@ -297,15 +300,7 @@ fn a_removal_covers_a_pattern_whose_embedding_was_deleted_only_if_it_has_no_othe
         with(stored(&id, "", SUN), &[Marker::Thinned(salted(&id, &"b"))]),
         by_meaning(),
     ];
-    let judge = |id, cited| {
-        verdict(
-            &tombstones,
-            &[Pattern {
-                embedding: None,
-                ..stored(id, cited, RAIN)
-            }],
-        )
-    };
+    let judge = |id, cited| verdict(&tombstones, &[without_embedding(id, cited)]);
     assert_eq!(judge("b", "2"), Verdict::Suppressed);
     assert_eq!(judge("b", "2 3"), Verdict::Unaffected);
     assert_eq!(judge("c", "2"), Verdict::Unaffected);

@@ -16,11 +16,10 @@ use serde::{Deserialize, Serialize};
 use self::authors::Authors;
 use super::error::Result;
 use super::handle::Writer;
-use super::system::time;
 use crate::model::codec::{content_digest, encode, key, unique_dot};
 use crate::model::{
     Actor, Content, Digest, Dot, Entries, Entry, EpisodeId, Event, FieldValue, Hash4, Label,
-    Metadata, Parts, PatternId, Removed, SpaceName, Text, WrittenValue,
+    Metadata, Parts, PatternId, Removed, SpaceName, Text, WrittenValue, system_time,
 };
 use crate::replica::{Record, Storage};
 use crate::storage::Detail;
@@ -496,10 +495,8 @@ impl PastChange {
             self.metadata.clone().map(FieldValue::Metadata),
             self.strength.map(FieldValue::Strength),
         ];
-        let named = values.into_iter().flatten().map(|value| WrittenValue {
-            value,
-            replica: self.replica.clone(),
-        });
+        let values = values.into_iter().flatten();
+        let named = values.map(|value| WrittenValue::new(value, self.replica.clone()));
         named.collect()
     }
 
@@ -523,7 +520,7 @@ impl PastChange {
         let (at, by) = entry.signature().unzip();
         Self {
             replica: by.map(|replica| replica.to_string()),
-            at: at.map(time),
+            at: at.map(system_time),
             episodes: entry.episodes.clone(),
             removed: BTreeSet::new(),
             confidence: entry

@@ -11,6 +11,7 @@ use itertools::Itertools;
 
 use super::error::Result;
 use super::handle::Writer;
+use super::reads::key_ranges;
 use crate::model::{Content, Digest, Key, PatternId, SpaceName};
 use crate::replica::{Excerpt, Place};
 use crate::storage::{Detail, Reader};
@@ -50,7 +51,7 @@ impl Writer {
         let view = self.existing(space)?;
         let mut rows = self.scan(space, &view, || {
             let reader = self.reader();
-            let parts = in_parallel(Key::ranges(threads), |(start, end)| {
+            let parts = in_parallel(key_ranges(threads), |(start, end)| {
                 locate(&reader, view.number, start, end)
             });
             parts

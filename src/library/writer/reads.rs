@@ -453,3 +453,15 @@ fn retry<T>(read: impl Fn() -> io::Result<T>) -> Result<T> {
         _ => error,
     })?)
 }
+
+/// Splits all keys into `count` ranges, but at least 1 and at most 256. Each has its first key and
+/// that of the next range. Keys are hashes, so the ranges are about equally full.
+pub fn key_ranges(count: usize) -> impl Iterator<Item = (Key, Option<Key>)> {
+    let count = count.clamp(1, 256);
+    let start = move |number: usize| {
+        let mut key = Key::default();
+        key.0[0] = u8::try_from(256 * number / count).ok()?;
+        Some(key)
+    };
+    (0..count).filter_map(move |number| Some((start(number)?, start(number + 1))))
+}

@@ -1,6 +1,6 @@
 //! Time and randomness from the operating system, which the lower layers take as arguments.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::error::Result;
 use crate::model::TIME_MAX;
@@ -13,11 +13,6 @@ pub fn milliseconds(time: SystemTime) -> u64 {
     u64::try_from(since.as_millis())
         .unwrap_or(TIME_MAX)
         .min(TIME_MAX)
-}
-
-/// Converts milliseconds since the Unix epoch to a `SystemTime`.
-pub fn time(milliseconds: u64) -> SystemTime {
-    UNIX_EPOCH + Duration::from_millis(milliseconds)
 }
 
 /// Returns a random number from the operating system.

@@ -43,8 +43,8 @@ pub enum FieldValue {
     Strength(f64),
 }
 
-/// A value and its author. Returned by [`Pattern::values`](crate::Pattern::values) and
-/// [`PastChange::values`](crate::PastChange::values).
+/// A value and its author. Returned by [`Pattern::values`](super::Pattern::values) and by
+/// `PastChange::values`.
 #[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
 pub struct WrittenValue {
@@ -52,6 +52,14 @@ pub struct WrittenValue {
     pub value: FieldValue,
     /// The id of the replica that wrote the value, or `None` if that is not recorded.
     pub replica: Option<String>,
+}
+
+// This constructor serves the library, and is not part of its API.
+#[doc(hidden)]
+impl WrittenValue {
+    pub fn new(value: FieldValue, replica: Option<String>) -> Self {
+        Self { value, replica }
+    }
 }
 
 impl Field {

@@ -90,7 +90,6 @@ enum Stage {
 
 impl Client {
     /// Creates a client for a server that knows `protocol`.
-    #[cfg(any(feature = "net", feature = "internals"))]
     pub fn new(protocol: Protocol) -> Self {
         Self {
             protocol,
@@ -257,7 +256,6 @@ impl Client {
     }
 
     /// Like [`Client::receive`], for a [`Response::Events`] that the caller has decoded.
-    #[cfg(feature = "net")]
     pub fn receive_verified(
         &mut self,
         replica: &mut AnyReplica,

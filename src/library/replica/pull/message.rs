@@ -146,7 +146,6 @@ pub enum Request {
 
 impl Request {
     /// The oldest protocol that has this request.
-    #[cfg(feature = "net")]
     pub fn protocol(&self) -> Protocol {
         match self {
             Self::Doubtful => Protocol::V9,
@@ -162,7 +161,6 @@ impl Request {
     }
 
     /// Whether the request compares version vectors, and so may end a pull as up to date.
-    #[cfg(feature = "net")]
     pub fn compares_versions(&self) -> bool {
         matches!(self, Self::Check { .. } | Self::Pull { .. })
     }

@@ -13,8 +13,9 @@ use std::{fmt, slice};
 use serde_json::{Map, Value};
 
 use super::keys::{self, kind};
+use super::terms::term;
+use crate::model::Pattern;
 use crate::model::codec::{digest, encode};
-use crate::model::{Metadata, Pattern};
 
 /// The bytes of a string in its ordered key: enough for timestamps and UUIDs.
 const STRING_BYTES_MAX: usize = 48;
@@ -73,7 +74,7 @@ impl Field {
             .parents
             .iter()
             .map(|parent| Value::from(parent.as_str()).to_string());
-        parents.chain([Metadata::term(&self.name, value)]).collect()
+        parents.chain([term(&self.name, value)]).collect()
     }
 
     /// Returns the start of all ordered keys of this field.

@@ -6,11 +6,7 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use crate::platform::environment::{Limit, lowered};
-
-/// The most records in a chunk. At 8,000 UUIDs, copying the changed chunks then takes about as long
-/// as sharing the others.
-const CHUNK_RECORDS: usize = if cfg!(test) { 4 } else { 512 };
+use crate::model::pattern::limits::PackingLimits;
 
 pub struct Records {
     /// The bytes of one record, at least 1.
@@ -89,7 +85,7 @@ impl Records {
     /// Appends at least one record, in chunks of about equal size.
     fn append(&mut self, records: &[u8]) {
         let count = records.len() / self.width;
-        let chunk_count = count.div_ceil(lowered(Limit::PackedChunk).unwrap_or(CHUNK_RECORDS));
+        let chunk_count = count.div_ceil(PackingLimits::current().chunk);
         let chunks = records.chunks(count.div_ceil(chunk_count) * self.width);
         self.chunks.extend(chunks.map(Arc::from));
     }
@@ -133,7 +129,7 @@ mod tests {
             .filter(|chunk| Arc::strong_count(chunk) == 1);
         assert_eq!(
             copied.map(|chunk| chunk.len()).sum::<usize>(),
-            CHUNK_RECORDS
+            PackingLimits::DEFAULT.chunk
         );
         assert!(new.contains(&[51]) && !old.contains(&[51]));
     }

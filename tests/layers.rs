@@ -11,10 +11,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The top-level modules, lowest layer first. Each may use only those before it.
-const LAYERS: [&str; 24] = [
+const LAYERS: [&str; 22] = [
     "platform",
-    "model",
-    "replica",
     "similarity",
     "spaces",
     "tombstone",
@@ -37,7 +35,9 @@ const LAYERS: [&str; 24] = [
     "compat",
     "sim",
 ];
-/// Like [`LAYERS`], for the package `memory`.
+/// The top-level modules of the package `crdt`, in the same order.
+const CRDT_LAYERS: [&str; 2] = ["model", "replica"];
+/// The top-level modules of the package `memory`, in the same order.
 const MEMORY_LAYERS: [&str; 8] = [
     "error",
     "platform",
@@ -50,10 +50,8 @@ const MEMORY_LAYERS: [&str; 8] = [
 ];
 /// The most Rust files side by side. A directory that needs more holds several features.
 const FILES_PER_DIRECTORY_MAX: usize = 20;
-/// Paths of the modules that must not perform I/O.
-const PURE: [&[&str]; 8] = [
-    &["model"],
-    &["replica"],
+/// Paths of the library's modules that must not perform I/O. The same holds for all of `src/crdt`.
+const PURE: [&[&str]; 6] = [
     &["similarity"],
     &["spaces"],
     &["tombstone"],
@@ -151,10 +149,10 @@ fn all_files() -> Vec<File> {
     files
 }
 
-/// Applies `rule` to every line of the library and returns the violations, one per line.
-fn find_violations(rule: impl Fn(&File, &str) -> Option<String>) -> String {
+/// Applies `rule` to every line of a package and returns the violations, one per line.
+fn find_violations(package: &str, rule: impl Fn(&File, &str) -> Option<String>) -> String {
     let mut violations = Vec::new();
-    for file in modules_of("library") {
+    for file in modules_of(package) {
         for (line, code) in (1..).zip(&file.lines) {
             if let Some(message) = rule(&file, code) {
                 violations.push(format!("{}:{line}: {message}", file.path.display()));
@@ -198,7 +196,7 @@ fn dependencies_point_one_way() {
     let exported = exported();
     let rank = |layer: &str| LAYERS.iter().position(|name| *name == layer);
 
-    let violations = find_violations(|file, code| {
+    let violations = find_violations("library", |file, code| {
         let own_rank = rank(file.layer())?;
         let is_above = |name: &&&str| {
             let layer = exported.get(**name).map_or(**name, String::as_str);
@@ -212,10 +210,9 @@ fn dependencies_point_one_way() {
     assert!(violations.is_empty(), "{violations}");
 }
 
-#[test]
-fn dependencies_in_memory_point_one_way() {
-    let rank = |layer: &str| MEMORY_LAYERS.iter().position(|name| *name == layer);
-    for file in modules_of("memory") {
+fn assert_layered(package: &str, layers: &[&str]) {
+    let rank = |layer: &str| layers.iter().position(|name| *name == layer);
+    for file in modules_of(package) {
         let path = file.path.display();
         let own = rank(file.layer()).unwrap_or_else(|| panic!("{path} belongs to no layer"));
         for used in file.lines.iter().flat_map(|code| from_root(&file, code)) {
@@ -228,8 +225,18 @@ fn dependencies_in_memory_point_one_way() {
 }
 
 #[test]
+fn dependencies_in_the_crdt_point_one_way() {
+    assert_layered("crdt", &CRDT_LAYERS);
+}
+
+#[test]
+fn dependencies_in_memory_point_one_way() {
+    assert_layered("memory", &MEMORY_LAYERS);
+}
+
+#[test]
 fn every_module_belongs_to_a_layer() {
-    let violations = find_violations(|file, _| {
+    let violations = find_violations("library", |file, _| {
         (!LAYERS.contains(&file.layer()))
             .then(|| format!("module {} is not listed in LAYERS", file.layer()))
     });
@@ -238,17 +245,19 @@ fn every_module_belongs_to_a_layer() {
 
 #[test]
 fn model_and_protocol_modules_are_pure() {
-    let violations = find_violations(|file, code| {
-        if file.path.ends_with("tests.rs") {
+    let rule = |file: &File, code: &str| {
+        let is_in = |module: &&[&str]| module.iter().eq(file.module.iter().take(module.len()));
+        let is_pure = file.package == "crdt" || PURE.iter().any(is_in);
+        if !is_pure || file.path.ends_with("tests.rs") {
             return None;
         }
-        let is_in = |module: &&[&str]| module.iter().eq(file.module.iter().take(module.len()));
         let word = IMPURE.iter().find(|word| code.contains(**word))?;
-        PURE.iter()
-            .any(is_in)
-            .then(|| format!("{word} is not allowed in a pure module"))
-    });
-    assert!(violations.is_empty(), "{violations}");
+        Some(format!("{word} is not allowed in a pure module"))
+    };
+    for package in ["crdt", "library"] {
+        let violations = find_violations(package, rule);
+        assert!(violations.is_empty(), "{violations}");
+    }
 }
 
 /// The methods of the library that change patterns. `remove` and `retract` are too common as
@@ -298,7 +307,7 @@ const WRITERS: [&str; 11] = [
 fn facts_are_written_in_one_place() {
     let mut writers = BTreeSet::new();
     for file in all_files() {
-        if file.package == "library" || file.module.contains(&"tests".into()) {
+        if ["crdt", "library"].contains(&&*file.package) || file.module.contains(&"tests".into()) {
             continue;
         }
         // A call can span lines, and its receiver can be a method.
@@ -356,7 +365,7 @@ fn files_do_not_import_each_other_in_a_cycle() {
         assert_acyclic(&format!("library/{layer}"), &graph);
     }
 
-    for package in ["cli", "memory"] {
+    for package in ["cli", "crdt", "memory"] {
         let graph = imports::graph(&sources_of(package), &BTreeMap::new());
         assert_acyclic(package, &graph);
     }

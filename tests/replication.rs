@@ -1,14 +1,6 @@
-//! The pattern CRDT and the sync protocol, tested on replicas in memory without threads or a
-//! network: merge laws, pulls, forks, the wire format and the cost of a sync.
+//! The sync protocol between replicas in memory: its wire format, the cost of a sync, and the rules
+//! on which convergence depends. `tests/crdt` has the tests that need only the CRDT's crate.
 
-mod abridged;
-mod checks;
 mod costs;
-pub mod crdt_laws;
-mod forks;
-mod nested_map;
-mod orswot;
-mod pulls;
-mod regressions;
 mod rules;
 mod wire;

@@ -1,9 +1,10 @@
-//! Shared test helpers: deterministic replicas, change builders, and measuring the cost of a pull.
+//! Helpers that the library's tests share.
 
 pub mod child;
 pub mod contains;
 pub mod files;
 pub mod mount;
+mod replicas;
 mod samples;
 mod seeds;
 
@@ -12,17 +13,13 @@ use std::io::BufReader;
 use std::path::Path;
 use std::sync::Arc;
 
-use consilience::model::codec::frames;
-use consilience::model::{
-    Actor, Change, Embedding, EpisodeId, Event, Label, Metadata, NewDescription, Observation,
-    PatternId, Ratio, ReplicaId, Text,
-};
-use consilience::replica::{Client, Memory, Next, Outcome, Protocol, Replica, Response, Server};
+use consilience::model::ReplicaId;
 use consilience::sim::Random;
 use consilience::storage::{Files, Index};
 use consilience::writer::{Identity, IndexSource, Writer};
 use consilience::{Space, Store};
 
+pub use self::replicas::*;
 use self::samples::data;
 pub use self::seeds::{has_default_seeds, is_soak, seeds, size, variable};
 
@@ -31,31 +28,6 @@ pub const IDENTITY: Identity = Identity {
     log: 1,
     is_moved: false,
 };
-
-/// Creates an empty replica whose id is also its random seed.
-pub fn replica(id: u64) -> Replica<Memory> {
-    replica_of("space", id)
-}
-
-/// Like [`replica`], for any space.
-pub fn replica_of(space: &str, id: u64) -> Replica<Memory> {
-    let mut random = Random::new(id);
-    let random = Box::new(move || random.number());
-    Replica::open(space, ReplicaId(id), Memory::default(), random).unwrap()
-}
-
-/// Simulates a second process that resumes from a memory snapshot of `replica`.
-pub fn resume(replica: &Replica<Memory>, seed: u64) -> Replica<Memory> {
-    let mut random = Random::new(seed);
-    replica.clone_process(Box::new(move || random.number()))
-}
-
-/// Opens a copy of the replica's storage in a new process, under the replica id `id`.
-pub fn copy(replica: &Replica<Memory>, id: u64) -> Replica<Memory> {
-    let mut random = Random::new(id);
-    let random = Box::new(move || random.number());
-    Replica::open("space", ReplicaId(id), replica.storage().clone(), random).unwrap()
-}
 
 /// Starts a writer thread on the given log and index.
 pub fn writer(log: impl Files + 'static, index: impl Index + 'static) -> Writer {
@@ -71,91 +43,6 @@ pub fn writer(log: impl Files + 'static, index: impl Index + 'static) -> Writer 
 /// Returns all `cases` at full size, and otherwise every seventh.
 pub fn sample<T>(cases: impl IntoIterator<Item = T>) -> Vec<T> {
     cases.into_iter().step_by(size(7, 1)).collect()
-}
-
-pub fn pattern(id: &str) -> PatternId {
-    PatternId::new(id).unwrap()
-}
-
-pub fn episodes(ids: &[&str]) -> std::collections::BTreeSet<EpisodeId> {
-    ids.iter().map(|id| EpisodeId::new(id).unwrap()).collect()
-}
-
-/// Observes a pattern with episodes, a label, an embedding and an opinion.
-pub fn observe(id: &str, ids: &[&str], label: &str, embedding: &[f32]) -> Change {
-    Change::Observe(Observation {
-        pattern: pattern(id),
-        episodes: episodes(ids),
-        description: Some(NewDescription {
-            label: Some(Label::new(label).unwrap()),
-            embedding: Some(Embedding::f32(embedding).unwrap()),
-            ..NewDescription::default()
-        }),
-        opinion: Some((Ratio::new(0.75).ok(), Ratio::ONE)),
-        weight: None,
-        at: None,
-    })
-}
-
-/// Returns an observation that sets only a description, backed by `weight` units of evidence.
-pub fn describe(id: &str, weight: u32, description: NewDescription) -> Change {
-    Change::Observe(Observation {
-        pattern: pattern(id),
-        episodes: episodes(&[]),
-        description: Some(description),
-        opinion: None,
-        weight: Some(weight),
-        at: None,
-    })
-}
-
-/// Returns a description with only a text.
-pub fn text(text: &str) -> NewDescription {
-    NewDescription {
-        text: Some(Text::new(text).unwrap()),
-        ..NewDescription::default()
-    }
-}
-
-/// Returns a description with only a label.
-pub fn label(label: &str) -> NewDescription {
-    NewDescription {
-        label: Some(Label::new(label).unwrap()),
-        ..NewDescription::default()
-    }
-}
-
-/// Returns a description with only metadata.
-pub fn metadata(json: &str) -> NewDescription {
-    let metadata = Some(Metadata::from_json(json).unwrap());
-    NewDescription {
-        metadata,
-        ..NewDescription::default()
-    }
-}
-
-/// Returns a description with only an embedding.
-pub fn vector(vector: &[f32]) -> NewDescription {
-    let embedding = Some(Embedding::f32(vector).unwrap());
-    NewDescription {
-        embedding,
-        ..NewDescription::default()
-    }
-}
-
-/// Creates a replica that has applied one event from each of `writers` actors.
-pub fn with_past_writers(id: u64, writers: u64) -> Replica<Memory> {
-    let mut replica = replica(id);
-    let mut event: Event = self::replica(99)
-        .write(&Change::Cite(pattern("old"), episodes(&["e"])), 1)
-        .unwrap()
-        .remove(0);
-    for writer in 0..writers {
-        event.dot.actor = Actor(writer.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        event.pattern = pattern(&format!("old-{}", writer % 1000));
-        replica.apply(&event).unwrap();
-    }
-    replica
 }
 
 /// Sends `to` the events that it is missing, as a custom transport would.
@@ -192,82 +79,6 @@ pub fn cosine(a: &[f32], b: &[f32]) -> f64 {
             .sum()
     };
     dot(a, b) / (dot(a, a) * dot(b, b)).sqrt()
-}
-
-/// The bytes and round trips of a pull.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Cost {
-    pub sent: usize,
-    pub received: usize,
-    pub round_trips: usize,
-}
-
-impl Cost {
-    pub fn bytes(self) -> usize {
-        self.sent + self.received
-    }
-}
-
-/// Delivers the client's pending requests to `peer`, and returns its next response.
-pub fn ask(server: &mut Server, peer: &mut Replica<Memory>, next: Next) -> Response {
-    if let Next::Send(requests) = next {
-        for request in requests {
-            server.receive(peer, request).unwrap();
-        }
-    }
-    server.next(peer).unwrap().unwrap()
-}
-
-/// The client and server ends of a connection.
-pub struct Link {
-    pub client: Client,
-    pub server: Server,
-}
-
-impl Default for Link {
-    fn default() -> Self {
-        Self::new(Protocol::V9)
-    }
-}
-
-impl Link {
-    pub fn new(protocol: Protocol) -> Self {
-        Self {
-            client: Client::new(protocol),
-            server: Server::default(),
-        }
-    }
-
-    /// Pulls everything from a peer, and counts the bytes of all frames.
-    pub fn pull(
-        &mut self,
-        to: &mut Replica<Memory>,
-        from: &mut Replica<Memory>,
-    ) -> (Outcome, Cost) {
-        let bytes = |frames: Vec<Vec<u8>>| frames.iter().map(Vec::len).sum::<usize>();
-        let mut cost = Cost::default();
-        let mut next = self.client.pull(to).unwrap();
-        loop {
-            match next {
-                Next::Send(requests) => {
-                    cost.round_trips += 1;
-                    for request in requests {
-                        cost.sent += bytes(frames(&request));
-                        self.server.receive(from, request).unwrap();
-                    }
-                }
-                Next::Wait => {}
-                Next::Done(outcome) => {
-                    to.merge_all().unwrap();
-                    return (outcome, cost);
-                }
-            }
-
-            let response = self.server.next(from).unwrap().unwrap();
-            cost.received += bytes(frames(&response));
-            next = self.client.receive(to, response).unwrap();
-        }
-    }
 }
 
 /// Compares `text` with a golden file. `CONSILIENCE_GOLDEN=write` updates the file instead.

@@ -173,11 +173,6 @@ mod feed;
 #[cfg(feature = "net")]
 mod host;
 mod keys;
-#[cfg(not(feature = "internals"))]
-mod model;
-#[cfg(feature = "internals")]
-#[doc(hidden)]
-pub mod model;
 mod monitor;
 #[cfg(all(feature = "net", not(feature = "internals")))]
 mod net;
@@ -187,11 +182,6 @@ pub mod net;
 #[doc(hidden)]
 pub mod platform;
 mod process;
-#[cfg(not(feature = "internals"))]
-mod replica;
-#[cfg(feature = "internals")]
-#[doc(hidden)]
-pub mod replica;
 mod search;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
@@ -224,6 +214,8 @@ pub use beliefs::{BeliefSummaries, BeliefSummary, Beliefs, CurrentBelief};
 #[allow(deprecated)]
 pub use compat::{Belief, Query};
 pub use compat::{Conflict, PatternGroup};
+#[doc(hidden)]
+pub use consilience_crdt::{model, replica};
 pub use feed::{CachedFeed, Feed, FeedSnapshot, Report};
 #[cfg(feature = "net")]
 pub use host::{Host, Tenant};

@@ -17,6 +17,7 @@ mod index;
 pub mod network;
 mod oracle;
 mod plan;
+#[path = "../../tests/support/random.rs"]
 mod random;
 pub mod sealed;
 mod shrink;

@@ -14,8 +14,7 @@ use consilience::storage::{Detail, LogDirectory, MemoryIndex};
 use consilience::writer::{IndexSource, SpaceReplica, Writer};
 use consilience::{Observation, Store};
 
-use crate::replication::crdt_laws;
-use crate::support::{self, seeds};
+use crate::support::{self, random_change, seeds};
 
 fn open(store: &Path) -> Writer {
     let place = IndexSource::Directory {
@@ -71,14 +70,14 @@ fn short_lived_and_long_running_processes_can_alternate() {
             );
 
             for time in 0..random.below(4) as u64 {
-                let change = crdt_laws::change(&mut random);
+                let change = random_change(&mut random);
                 writer
                     .write(&name, vec![(change, 100 * step + time)])
                     .unwrap();
             }
             if random.percent(30) {
                 // A pull needs the Merkle trees, so the writer leaves the fast open path.
-                peer.write(&crdt_laws::change(&mut random), step).unwrap();
+                peer.write(&random_change(&mut random), step).unwrap();
                 let mut copy = support::copy(&peer, 7);
                 let pull = move |replica: &mut SpaceReplica| {
                     replica.pull_from(&mut copy)?;
@@ -303,7 +302,7 @@ fn a_short_lived_process_writes_little() {
     for time in 0..20 {
         let writer = open(folder.path());
         writer
-            .write(&name, vec![(crdt_laws::change(&mut random), time)])
+            .write(&name, vec![(random_change(&mut random), time)])
             .unwrap();
     }
 

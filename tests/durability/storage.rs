@@ -13,9 +13,9 @@ use consilience::storage::{
     Batch, Disk, Index, Log, LogDirectory, MemoryIndex, SpaceStorage, Visit,
 };
 
-use crate::replication::crdt_laws::change;
 use crate::support::{
-    copy, episodes, has_default_seeds, observe, pattern, replica, resume, seeds, size, writer,
+    copy, episodes, has_default_seeds, observe, pattern, random_change, replica, resume, seeds,
+    size, writer,
 };
 
 /// A store with one space, and the root and version vector that must survive a crash.
@@ -101,14 +101,19 @@ fn commits_survive_crashes_and_a_lost_index() {
 
         for time in 0..60 {
             match random.below(20) {
-                0..=9 => drop(store.replica.write(&change(&mut random), time).unwrap()),
-                10 | 11 => drop(peer.write(&change(&mut random), time).unwrap()),
+                0..=9 => drop(
+                    store
+                        .replica
+                        .write(&random_change(&mut random), time)
+                        .unwrap(),
+                ),
+                10 | 11 => drop(peer.write(&random_change(&mut random), time).unwrap()),
                 12 => {
                     // Clone the peer's process, so that two processes write with the same actor.
                     let mut clone = resume(&peer, seed * 100 + time);
-                    clone.write(&change(&mut random), time).unwrap();
+                    clone.write(&random_change(&mut random), time).unwrap();
                     store.replica.pull_from(&mut clone).unwrap();
-                    peer.write(&change(&mut random), time + 1).unwrap();
+                    peer.write(&random_change(&mut random), time + 1).unwrap();
                 }
                 13 | 14 => {
                     store.replica.pull_from(&mut copy(&peer, 3)).unwrap();

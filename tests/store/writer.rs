@@ -9,8 +9,7 @@ use consilience::storage::{MemoryIndex, TemporaryFiles};
 use consilience::writer::{SpaceReplica, Writer};
 use consilience::{ErrorKind, ErrorReason};
 
-use crate::replication::crdt_laws;
-use crate::support::{self, seeds};
+use crate::support::{self, random_change, seeds};
 
 /// A full disk fails only writes, and they succeed again once space is freed.
 #[test]
@@ -78,12 +77,12 @@ fn all_spaces_survive_crashes() {
             let name = &names[random.below(3)];
             match random.below(10) {
                 0..=5 => {
-                    let change = crdt_laws::change(&mut random);
+                    let change = random_change(&mut random);
                     // A change may retract all episodes of a pattern, which removes it.
                     writer.write(name, vec![(change, step)]).unwrap();
                 }
                 6 => {
-                    peer.write(&crdt_laws::change(&mut random), step).unwrap();
+                    peer.write(&random_change(&mut random), step).unwrap();
                     let mut copy = support::copy(&peer, 7);
                     if random.percent(50) {
                         let end = copy.storage().log_end();
@@ -156,7 +155,7 @@ fn reject_batches(seed: u64) {
 
     let mut random = Random::new(seed);
     for round in 0..8 {
-        let mut changes: Vec<_> = (0..5).map(|_| crdt_laws::change(&mut random)).collect();
+        let mut changes: Vec<_> = (0..5).map(|_| random_change(&mut random)).collect();
         // This pattern is large, and changed in place.
         changes.push(cite("large", 200 * round..200 * (round + 1)));
         let changes: Vec<_> = changes.into_iter().map(|change| (change, 1)).collect();

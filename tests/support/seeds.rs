@@ -79,7 +79,7 @@ pub fn variable(name: &str) -> Option<u64> {
 /// Keeps a new or renamed model from dropping out of `.ci/soak`.
 fn assert_is_listed() {
     let target = match env!("CARGO_CRATE_NAME") {
-        "consilience" => "lib",
+        "consilience" | "consilience_crdt" => "lib",
         name => name,
     };
     let thread = thread::current();

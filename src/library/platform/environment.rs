@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 #[cfg(feature = "internals")]
-use crate::model::PackingLimits;
+use consilience_crdt::model::PackingLimits;
 
 /// A size that tests lower, so that little data reaches the code for large stores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

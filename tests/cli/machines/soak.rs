@@ -17,7 +17,7 @@ use crate::shim::library;
 use crate::sync::oracle::{Oracle, check};
 use crate::until;
 
-#[path = "../../../src/library/sim/random.rs"]
+#[path = "../../support/random.rs"]
 mod random;
 
 const NODES: usize = 5;

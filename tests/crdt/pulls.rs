@@ -1,7 +1,7 @@
 //! Edge cases of the sync protocol: concurrent writes, interrupted catch-ups, forks and backups.
 
-use consilience::model::{Change, Content, Dot, Embedding, Hash4, ReplicaId};
-use consilience::replica::{
+use consilience_crdt::model::{Change, Content, Dot, Embedding, Hash4, ReplicaId};
+use consilience_crdt::replica::{
     Client, Memory, Next, Outcome, Replica, Request, Response, Server, State, Storage,
 };
 
@@ -163,7 +163,7 @@ fn a_backup_from_before_a_fork_resurrects_nothing() {
         .iter()
         .flat_map(|state| state.entries.iter())
         .map(|(dot, _)| {
-            use consilience::replica::Storage;
+            use consilience_crdt::replica::Storage;
             (dot.clone(), original.storage().hash(dot).unwrap())
         });
     let hashes: Vec<_> = hashes.collect();
@@ -196,7 +196,7 @@ fn a_backup_from_before_a_fork_resurrects_nothing() {
 /// event with the same dot.
 #[test]
 fn a_backup_reveals_that_a_node_was_rolled_back() {
-    use consilience::replica::Storage;
+    use consilience_crdt::replica::Storage;
     let mut original = replica(1);
     let first = original
         .write(&observe("0", &["e"], "rain", &[1.0]), 1)

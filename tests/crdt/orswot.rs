@@ -6,13 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use consilience::model::{Change, EpisodeId, Event, Observation, PatternId, Ratio};
-use consilience::replica::{Applied, Memory, Outcome, Replica, Rule, without};
-use consilience::sim::Random;
+use consilience_crdt::model::{Change, EpisodeId, Event, Observation, PatternId, Ratio};
+use consilience_crdt::replica::{Applied, Memory, Outcome, Replica, Rule, without};
 use crdts::orswot::Op;
 use crdts::{CmRDT, CvRDT, Orswot};
 
-use crate::support::{copy, episodes, pattern, replica, seeds};
+use crate::support::{Random, copy, episodes, pattern, replica, seeds};
 
 // Few ids, so that concurrent writes often conflict.
 const PATTERNS: [&str; 2] = ["p", "q"];

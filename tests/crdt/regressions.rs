@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use consilience::model::{Change, EPISODES_MAX, EpisodeId, Invalid, Observation, Ratio};
-use consilience::replica::{Applied, Error, Protocol};
+use consilience_crdt::model::{Change, EPISODES_MAX, EpisodeId, Invalid, Observation, Ratio};
+use consilience_crdt::replica::{Applied, Error, Protocol};
 
 use crate::support::{Link, copy, episodes, observe, pattern, replica, with_past_writers};
 

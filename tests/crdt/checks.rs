@@ -1,7 +1,7 @@
 //! Checks: pulls that compare digests of the version vectors before they send any row.
 
-use consilience::model::{Actor, Change, Digest, Hash4};
-use consilience::replica::{
+use consilience_crdt::model::{Actor, Change, Digest, Hash4};
+use consilience_crdt::replica::{
     Client, Error, Memory, Next, Outcome, Protocol, Replica, Request, Response, Rule, Server,
     VersionRow, without,
 };

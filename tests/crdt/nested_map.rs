@@ -5,7 +5,7 @@
 //!
 //! Only `new` should remain, in whichever order the three states are merged.
 
-use consilience::model::Change;
+use consilience_crdt::model::Change;
 use crdts::{CmRDT, CvRDT, Map, Orswot};
 
 use crate::support::{copy, episodes, pattern, replica};

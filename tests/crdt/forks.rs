@@ -1,8 +1,8 @@
 //! Fork recovery. A process that is resumed or cloned from a memory snapshot reuses the dots of its
 //! events, but no acknowledged write may be lost.
 
-use consilience::model::Change;
-use consilience::replica::{Memory, Replica};
+use consilience_crdt::model::Change;
+use consilience_crdt::replica::{Memory, Replica};
 
 use crate::support::{copy, observe, pattern, replica, resume};
 
@@ -136,7 +136,7 @@ fn removals_made_before_a_fork_is_detected_are_preserved() {
 /// Two clones of a store meet. While one asks which opinions they share, the other writes.
 #[test]
 fn a_clone_does_not_claim_concurrent_writes_of_the_other_clone() {
-    use consilience::model::ReplicaId;
+    use consilience_crdt::model::ReplicaId;
     let mut original = replica(1);
     let mut copy = replica(2);
     let stated = copy.opinions_written_as(ReplicaId(1)).unwrap();

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use consilience::model::codec::{FRAME_MAX, Sequence, digest, encode, frames};
-use consilience::model::{Actor, Change, Dot, Entry, EpisodeId, Versions};
-use consilience::replica::{
+use consilience_crdt::model::codec::{FRAME_MAX, Sequence, digest, encode, frames};
+use consilience_crdt::model::{Actor, Change, Dot, Entry, EpisodeId, Versions};
+use consilience_crdt::replica::{
     Error, Memory, Next, Outcome, Piece, Protocol, Replica, Request, Response, Rule, State,
     Storage, without,
 };

@@ -1,34 +1,11 @@
 //! Property tests for the CRDT: merge is commutative, associative and idempotent, and replicas
 //! converge under any valid event order.
 
-use consilience::model::{Change, Event};
-use consilience::replica::{Applied, Memory, Replica};
-use consilience::sim::Random;
+use consilience_crdt::model::Event;
+use consilience_crdt::replica::{Applied, Memory, Replica};
 use crdts::{CmRDT, CvRDT};
 
-use crate::support::{
-    copy, describe, episodes, label, observe, pattern, replica, seeds, text, vector,
-};
-
-/// Returns a random change to one of three patterns.
-pub fn change(random: &mut Random) -> Change {
-    let id = format!("p{}", random.below(3));
-    let ids = ["a", "b", "c", "d"];
-    let first = random.pick(&ids);
-    let second = random.pick(&ids);
-    match random.below(13) {
-        10 => describe(&id, 1, text(random.pick(&["x", "y"]))),
-        11 => describe(&id, 1, label(random.pick(&["x", "y"]))),
-        12 => describe(&id, 1, vector(&[1.0, random.pick(&[0.0, 1.0])])),
-        0..=4 => {
-            let embedding = [1.0, random.pick(&[0.0, 1.0, 2.0])];
-            observe(&id, &[first, second], random.pick(&["x", "y"]), &embedding)
-        }
-        5 => Change::Cite(pattern(&id), episodes(&[first, second])),
-        6 | 7 => Change::Retract(pattern(&id), episodes(&[first])),
-        _ => Change::Remove(pattern(&id)),
-    }
-}
+use crate::support::{Random, copy, pattern, random_change, replica, seeds};
 
 /// Returns three replicas with partly shared histories. Some have truncated their logs.
 fn random_replicas(seed: u64) -> [Replica<Memory>; 3] {
@@ -43,7 +20,11 @@ fn random_replicas(seed: u64) -> [Replica<Memory>; 3] {
                 replicas[index].pull_from(&mut peer).unwrap();
             }
             1 => replicas[index].truncate(random.between(0, 30)).unwrap(),
-            _ => drop(replicas[index].write(&change(&mut random), time).unwrap()),
+            _ => drop(
+                replicas[index]
+                    .write(&random_change(&mut random), time)
+                    .unwrap(),
+            ),
         }
     }
     replicas
@@ -105,7 +86,11 @@ fn events_converge_in_any_causal_order() {
                     writers[index].apply(event).unwrap();
                 }
             }
-            events.extend(writers[index].write(&change(&mut random), time).unwrap());
+            events.extend(
+                writers[index]
+                    .write(&random_change(&mut random), time)
+                    .unwrap(),
+            );
         }
 
         let mut roots = Vec::new();

@@ -157,6 +157,9 @@
     allow(dead_code, unused_imports)
 )]
 
+#[cfg(feature = "internals")]
+extern crate self as consilience;
+
 // The `internals` feature exposes private modules to tests.
 mod beliefs;
 mod compat;

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use consilience_crdt::model::{Change, Event, PatternId, Ratio, ReplicaId};
+use consilience_crdt::replica::{Replica, VersionRow};
+
 use super::cluster::{Cluster, Result, Task};
 use super::disk::Medium;
-use crate::model::{Change, Event, PatternId, Ratio, ReplicaId};
-use crate::replica::{Replica, VersionRow};
 
 /// The last confidence that each node wrote for each pattern, with the time and event of the write.
 /// Every replica must show these values after convergence.
@@ -137,7 +138,10 @@ impl<M: Medium> Cluster<M> {
         node: usize,
         rewrite_opinions: impl FnOnce(
             &mut Replica<M>,
-        ) -> std::result::Result<Vec<Event>, crate::replica::Error>,
+        ) -> std::result::Result<
+            Vec<Event>,
+            consilience_crdt::replica::Error,
+        >,
     ) -> Result<Option<usize>> {
         let mut events = Vec::new();
         let rewritten = self.change(node, |replica| {

@@ -12,6 +12,12 @@ mod steps;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 
+use consilience_crdt::model::codec::Assembler;
+use consilience_crdt::model::{
+    Author, Change, Dot, Embedding, EpisodeId, Event, Label, Metadata, NewDescription, Observation,
+    PatternId, Ratio, ReplicaId, Text, Versions,
+};
+use consilience_crdt::replica::{Client, Error, Replica, Rewrite, Server, VersionRow};
 use crdts::CvRDT;
 
 use super::clones::Opinions;
@@ -20,12 +26,6 @@ use super::folder::Folder;
 use super::oracle::Oracle;
 use super::plan::{Contents, Network, Plan};
 use super::{Random, Totals};
-use crate::model::codec::Assembler;
-use crate::model::{
-    Author, Change, Dot, Embedding, EpisodeId, Event, Label, Metadata, NewDescription, Observation,
-    PatternId, Ratio, ReplicaId, Text, Versions,
-};
-use crate::replica::{Client, Error, Replica, Rewrite, Server, VersionRow};
 
 /// The name of the simulated space.
 pub(super) const SPACE: &str = "space";

@@ -9,16 +9,17 @@ mod schedules;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::schedules::{Convergence, Schedule};
-use super::Random;
-use super::cluster::{episode, pattern};
-use crate::model::codec::encode;
-use crate::model::{Change, ReplicaId};
-use crate::net::proto::links::overlay;
-use crate::net::proto::links::overlay::{Candidate, Neighbor, NodeKey, Plan, Side, Sides};
-use crate::net::proto::membership::roster::{
+use consilience::net::proto::links::overlay;
+use consilience::net::proto::links::overlay::{Candidate, Neighbor, NodeKey, Plan, Side, Sides};
+use consilience::net::proto::membership::roster::{
     BATCH, BATCH_MAX, GONE, Heartbeat, INTERVAL, Roster, Row,
 };
-use crate::replica::{Client, Error, Memory, Next, Replica, pull_with};
+use consilience_crdt::model::codec::encode;
+use consilience_crdt::model::{Change, ReplicaId};
+use consilience_crdt::replica::{Client, Error, Memory, Next, Replica, pull_with};
+
+use super::Random;
+use super::cluster::{episode, pattern};
 
 /// Overlay maintenance rounds per heartbeat interval: one per second.
 const MAINTENANCE_ROUNDS: u64 = INTERVAL;

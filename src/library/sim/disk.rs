@@ -4,11 +4,12 @@
 use std::io;
 use std::sync::Arc;
 
-use super::Random;
-use crate::model::{Actor, Content, Dot, Hash4, Key, Versions};
-use crate::replica::{
+use consilience_crdt::model::{Actor, Content, Dot, Hash4, Key, Versions};
+use consilience_crdt::replica::{
     Index, IndexChange, Loaded, Memory, Place, Position, Record, Rule, Storage, Stored,
 };
+
+use super::Random;
 
 /// Storage for a simulated node.
 pub trait Medium: Storage + Default + Clone {

@@ -11,16 +11,17 @@ mod transport;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use consilience::erasure::{self, ALL_PATTERNS, Erasure};
+use consilience_crdt::model::codec::digest;
+use consilience_crdt::model::{
+    Change, Dot, EpisodeId, Label, NewDescription, Observation, PatternId, SpaceName, Text,
+};
+use consilience_crdt::replica::{Storage, VersionRow};
+
 use self::node::Node;
 use self::transport::{File, Pull};
 use super::disk::Keep;
 use super::{Random, Totals};
-use crate::erasure::{self, ALL_PATTERNS, Erasure};
-use crate::model::codec::digest;
-use crate::model::{
-    Change, Dot, EpisodeId, Label, NewDescription, Observation, PatternId, SpaceName, Text,
-};
-use crate::replica::{Storage, VersionRow};
 
 /// The number of spaces, and of pattern ids in each. Few ids make concurrent writes likely.
 const SPACES: usize = 2;

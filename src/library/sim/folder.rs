@@ -6,12 +6,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use consilience::exchange::protocol::{Erasures, ExchangeIo, Header, Kind, Rows, Shared, exchange};
+use consilience_crdt::model::codec::Sequence;
+use consilience_crdt::model::{Actor, Dot, Event, Hash4, Versions};
+use consilience_crdt::replica::{BatchOutcome, Memory, Replica, Rule, State, VersionRow};
+use crdts::CmRDT;
+
 use super::cluster::{Cluster, Result, SPACE};
 use super::disk::Medium;
 use super::oracle::lost;
-use crate::exchange::protocol::{Erasures, ExchangeIo, Header, Kind, Rows, Shared, exchange};
-use crate::model::{Actor, Dot, Hash4, Versions};
-use crate::replica::{BatchOutcome, Memory, Replica, Rule, State, VersionRow};
 
 /// The number of exchange rounds after which all nodes must have converged.
 const ROUNDS: usize = 12;
@@ -36,24 +39,24 @@ impl Content {
         replica: &mut Replica<M>,
         header: &Header,
         since: &Versions,
-    ) -> std::result::Result<Option<Self>, crate::replica::Error> {
+    ) -> std::result::Result<Option<Self>, consilience_crdt::replica::Error> {
         match header.kind {
             Kind::Snapshot => return Dump::write(replica).map(|dump| Some(Self::Dump(dump))),
             Kind::Request(_) => return Ok(Some(Self::Changes(Vec::new()))),
             Kind::Changes => {}
         }
 
-        let until = crate::Versions(header.until.versions());
+        let until = header.until.versions();
         let mut batches = Vec::new();
-        let mut reached = crate::Versions(since.clone());
-        while until.missing_in(&reached) > 0 {
-            let events = replica.events_since(&reached.0)?.unwrap_or_default();
+        let mut reached = since.clone();
+        while until.iter().any(|dot| reached.get(dot.actor) < dot.counter) {
+            let events = replica.events_since(&reached)?.unwrap_or_default();
             if events.is_empty() {
                 return Ok(None);
             }
-            reached
-                .add(&events)
-                .expect("locally encoded events are valid");
+            for event in Sequence::<Event>::new(&events) {
+                reached.apply(event?.dot.into());
+            }
             batches.push(events);
         }
         Ok(Some(Self::Changes(batches)))
@@ -64,7 +67,7 @@ impl Content {
         &self,
         space: &str,
         replica: &mut Replica<M>,
-    ) -> std::result::Result<BatchOutcome, crate::replica::Error> {
+    ) -> std::result::Result<BatchOutcome, consilience_crdt::replica::Error> {
         let mut outcome = BatchOutcome::All;
         match self {
             Self::Changes(batches) => {
@@ -102,7 +105,7 @@ pub struct Dump {
 impl Dump {
     fn write<M: Medium>(
         replica: &mut Replica<M>,
-    ) -> std::result::Result<Self, crate::replica::Error> {
+    ) -> std::result::Result<Self, consilience_crdt::replica::Error> {
         replica.merge_all()?;
         let states = replica
             .keys()
@@ -137,7 +140,7 @@ impl Dump {
         self,
         space: &str,
         replica: &mut Replica<M>,
-    ) -> std::result::Result<(), crate::replica::Error> {
+    ) -> std::result::Result<(), consilience_crdt::replica::Error> {
         let Self {
             states,
             versions,
@@ -161,7 +164,7 @@ impl<M: Medium> FolderAccess<'_, M> {
     /// Changes the node's replica. Fails with `ENDED` if the process is down or crashes.
     fn change<T>(
         &mut self,
-        change: impl FnOnce(&mut Replica<M>) -> std::result::Result<T, crate::replica::Error>,
+        change: impl FnOnce(&mut Replica<M>) -> std::result::Result<T, consilience_crdt::replica::Error>,
     ) -> Result<T> {
         self.cluster
             .change(self.node, change)?

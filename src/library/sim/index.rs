@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::replica::Rule;
-use crate::storage::{Batch, BlockLimits, Index, MemoryIndex, Update, Visit, is_block};
+use consilience::storage::{Batch, BlockLimits, Index, MemoryIndex, Update, Visit, is_block};
+use consilience_crdt::replica::Rule;
 
 /// So small that a pattern is large from its second entry on, and a block has about two episodes.
 const BLOCK_LIMITS: BlockLimits = BlockLimits {

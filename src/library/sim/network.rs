@@ -1,6 +1,6 @@
 //! Deterministic simulation of the network state machine.
 //!
-//! Every node runs the real [`State`](crate::net::proto::State), on one thread and in virtual time.
+//! Every node runs the real [`State`](consilience::net::proto::State), on one thread and in virtual time.
 //! The simulator plays the driver, the transport and the store. A seed determines a history of
 //! commands and faults. Safety properties are checked throughout, and the cluster must converge
 //! once the faults end. In a [`Scenario`] every node replicates all spaces, and in a
@@ -42,8 +42,9 @@ use self::offers::Newcomer;
 pub use self::rebalancing::{PlantedBug, Rebalancing, Report};
 use self::timeline::Timeline;
 pub use self::traffic::{Cost, Workload};
+use consilience::net::proto::{CallId, Safeguard};
+
 use super::{Failure, Random, Totals};
-use crate::net::proto::{CallId, Safeguard};
 
 /// The node that the others join. It can be dialed, and is never revoked, cloned or moved to
 /// another cluster, so every history has a way to converge.

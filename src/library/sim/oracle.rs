@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::model::codec::{event_hash, unique_dot};
-use crate::model::{Dot, Entries, Entry, Event, Hash4, Key, PatternId, Versions};
-use crate::replica::{Replica, Storage};
+use consilience_crdt::model::codec::{event_hash, unique_dot};
+use consilience_crdt::model::{Dot, Entries, Entry, Event, Hash4, Key, PatternId, Versions};
+use consilience_crdt::replica::{Replica, Storage};
 
 /// Every event that was ever acknowledged. Each is stored under both its original dot and the dot
 /// it gets after a fork.

@@ -3,11 +3,10 @@
 
 use std::io::{self, Cursor, Read, Write};
 
+use consilience::exchange::sealed::{Key, Opener, Sealer};
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-
-use crate::exchange::sealed::{Key, Opener, Sealer};
 
 /// Returns a file with this header line and body.
 pub fn seal(cluster_key: &[u8; 32], plaintext: &[u8]) -> io::Result<Vec<u8>> {

@@ -3,9 +3,10 @@
 //! In each round, every node pulls from one random peer, which pulls back. Nodes take turns, so a
 //! write can travel several hops in one round.
 
+use consilience_crdt::model::{Change, ReplicaId};
+use consilience_crdt::replica::{Memory, Replica};
+
 use super::Random;
-use crate::model::{Change, ReplicaId};
-use crate::replica::{Memory, Replica};
 
 /// The number of rounds after which a run is abandoned.
 const ROUNDS_MAX: u32 = 1_000;

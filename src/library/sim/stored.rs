@@ -5,21 +5,22 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
-use super::disk::{Keep, Medium};
-use super::{CrashingIndex, Random};
-use crate::model::{
+use consilience::storage::{Disk, SpaceStorage, TemporaryFiles};
+use consilience_crdt::model::{
     Actor, Content, Digest, Dot, EpisodeId, Event, Hash4, Key, Size, SpaceName, Versions,
 };
-use crate::replica::{
+use consilience_crdt::replica::{
     Excerpt, InPlace, IndexChange, Leaf, Loaded, Place, Places, Position, Record, Storage,
     Stored as StoredPattern,
 };
-use crate::storage::{Disk, SpaceStorage, TemporaryFiles};
+
+use super::disk::{Keep, Medium};
+use super::{CrashingIndex, Random};
 
 /// The approximate number of index rows that one batch changes.
 const ROWS_PER_BATCH: usize = 4;
 
-/// A [`Medium`] that runs the real log and index code of [`crate::storage`].
+/// A [`Medium`] that runs the real log and index code of [`consilience::storage`].
 pub struct Stored {
     files: TemporaryFiles,
     index: CrashingIndex,

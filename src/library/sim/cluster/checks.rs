@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use consilience_crdt::replica::Replica;
+
+use super::super::disk::Medium;
+use super::super::oracle::{applied, lost, renamed};
+use super::super::plan::Network;
 use super::{CONVERGENCE_TIMEOUT, Cluster, Process, Result, error_text, observation};
-use crate::replica::Replica;
-use crate::sim::disk::Medium;
-use crate::sim::oracle::{applied, lost, renamed};
-use crate::sim::plan::Network;
 
 impl<M: Medium> Cluster<M> {
-    pub(in crate::sim) fn up(&self) -> impl Iterator<Item = (usize, &Replica<M>)> {
+    pub(crate) fn up(&self) -> impl Iterator<Item = (usize, &Replica<M>)> {
         self.nodes
             .iter()
             .enumerate()
@@ -32,7 +33,7 @@ impl<M: Medium> Cluster<M> {
     }
 
     /// Whether two processes may have written events as the same actor.
-    pub(in crate::sim) fn may_have_forks(&self) -> bool {
+    pub(crate) fn may_have_forks(&self) -> bool {
         !self.suspended.is_empty() || !self.backups.is_empty()
     }
 
@@ -142,7 +143,7 @@ impl<M: Medium> Cluster<M> {
         })
     }
 
-    pub(in crate::sim) fn differences(&self) -> String {
+    pub(crate) fn differences(&self) -> String {
         let node = |(index, replica): (usize, &Replica<M>)| {
             let events: u64 = replica.versions().iter().map(|dot| dot.counter).sum();
             let lost = replica.lost().len();
@@ -172,8 +173,10 @@ impl<M: Medium> Cluster<M> {
             return Ok(());
         };
         let mut disk = replica.into_storage();
-        disk.apply(vec![crate::replica::IndexChange::Pattern(key, None)])
-            .map_err(error_text)?;
+        disk.apply(vec![consilience_crdt::replica::IndexChange::Pattern(
+            key, None,
+        )])
+        .map_err(error_text)?;
         disk.commit().map_err(error_text)?;
 
         self.disconnect_all(node);

@@ -4,11 +4,14 @@
 //! duplicated or delivered late. Each connection has a unique number, so frames still in flight are
 //! discarded when it closes.
 
+use consilience_crdt::model::Event;
+use consilience_crdt::model::codec::frames;
+use consilience_crdt::replica::{
+    Applied, Client, Next, Outcome, Protocol, Replica, Request, Response,
+};
+
+use super::super::disk::Medium;
 use super::{Cluster, End, Link, Process, Result, Task, pair};
-use crate::model::Event;
-use crate::model::codec::frames;
-use crate::replica::{Applied, Client, Next, Outcome, Protocol, Replica, Request, Response};
-use crate::sim::disk::Medium;
 
 /// One in this many connections uses the earlier protocol, unless the plan controls every message.
 const EARLIER_LINKS: u64 = 4;
@@ -46,7 +49,10 @@ impl<M: Medium> Cluster<M> {
         &mut self,
         node: usize,
         peer: usize,
-        run: impl FnOnce(&mut End, &mut Replica<M>) -> std::result::Result<T, crate::replica::Error>,
+        run: impl FnOnce(
+            &mut End,
+            &mut Replica<M>,
+        ) -> std::result::Result<T, consilience_crdt::replica::Error>,
     ) -> Option<T> {
         if !self.is_connected(node, peer) {
             return None;
@@ -241,7 +247,7 @@ impl<M: Medium> Cluster<M> {
         }
     }
 
-    pub(in crate::sim) fn disconnect_all(&mut self, node: usize) {
+    pub(crate) fn disconnect_all(&mut self, node: usize) {
         for peer in 0..self.nodes.len() {
             self.disconnect(node, peer);
         }

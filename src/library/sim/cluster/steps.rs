@@ -3,13 +3,14 @@
 //! A step that does not apply, such as a crash of a node that is already down, is skipped. Any
 //! subset of a plan's steps is therefore a valid plan, which shrinking relies on.
 
+use consilience_crdt::model::codec::frames;
+use consilience_crdt::model::{Change, ReplicaId};
+use consilience_crdt::replica::{Error, Replica, Request, Response};
+
+use super::super::Random;
+use super::super::disk::Medium;
+use super::super::plan::Step;
 use super::{Cluster, NODES_MAX, Node, Process, Result, Task, episode, observation, pair, pattern};
-use crate::model::codec::frames;
-use crate::model::{Change, ReplicaId};
-use crate::replica::{Error, Replica, Request, Response};
-use crate::sim::Random;
-use crate::sim::disk::Medium;
-use crate::sim::plan::Step;
 
 impl<M: Medium> Cluster<M> {
     pub(super) fn execute(&mut self, step: Step) -> Result<()> {
@@ -169,7 +170,7 @@ impl<M: Medium> Cluster<M> {
             .saturating_sub(1 + back as u64)
             .max(disk.log_start());
         if let Ok((record, _)) = disk.read(at)
-            && let crate::replica::Record::Event { event, .. } = &*record
+            && let consilience_crdt::replica::Record::Event { event, .. } = &*record
         {
             self.gossip_arrives(node, peer, event)?;
         }
@@ -330,7 +331,7 @@ impl<M: Medium> Cluster<M> {
         let noise: Vec<u8> = (0..random.below(200))
             .map(|_| random.number().to_le_bytes()[0])
             .collect();
-        let key = crate::model::codec::digest(&noise);
+        let key = consilience_crdt::model::codec::digest(&noise);
         match random.below(14) {
             0 => self.send(node, peer, random.percent(50), &noise),
             1 => self.send(node, peer, false, &Response::Events(noise)),

@@ -10,8 +10,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use consilience::net::proto::links::overlay::NodeKey;
+
 use super::{Crowd, ROUNDS_MAX};
-use crate::net::proto::links::overlay::NodeKey;
 
 /// The rounds that the two halves run before the partition heals.
 const PARTITION_ROUNDS: u32 = 5;

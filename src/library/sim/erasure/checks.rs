@@ -3,17 +3,17 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use consilience::erasure::{self, ErasureIo, RETENTION_SECS};
+use consilience_crdt::model::PatternId;
+use consilience_crdt::model::codec::encode;
+use consilience_crdt::replica::{Record, Storage};
 use serde::Serialize;
 
+use super::super::cluster::pattern;
+use super::super::disk::Disk;
+use super::super::folder::Content;
 use super::node::Node;
 use super::{HOUR_SECS, History, Marker, PATTERNS, Result, SPACES, member_list, space};
-use crate::erasure::{self, ErasureIo, RETENTION_SECS};
-use crate::model::PatternId;
-use crate::model::codec::encode;
-use crate::replica::{Record, Storage};
-use crate::sim::cluster::pattern;
-use crate::sim::disk::Disk;
-use crate::sim::folder::Content;
 
 /// The start of a marker, which is followed by four digits. Long enough not to occur by chance.
 const PREFIX: &str = "marker:";

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use consilience::erasure::{self, ALL_PATTERNS, Cleanup, Erasure, ErasureIo, Review};
+use consilience_crdt::model::{Change, Key, PatternId, ReplicaId, SpaceName};
+use consilience_crdt::replica::{self, AnyReplica, Error, Replica, Storage};
+
+use super::super::Random;
+use super::super::disk::{Disk, Keep, Medium};
 use super::checks::markers_in_log;
 use super::{Marker, member_list};
-use crate::erasure::{self, ALL_PATTERNS, Cleanup, Erasure, ErasureIo, Review};
-use crate::model::{Change, Key, PatternId, ReplicaId, SpaceName};
-use crate::replica::{self, AnyReplica, Error, Replica, Storage};
-use crate::sim::Random;
-use crate::sim::disk::{Disk, Keep, Medium};
 
 type Result<T> = std::result::Result<T, Error>;
 

@@ -3,17 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{History, Result, member_list};
-use crate::erasure::{self, Review};
-use crate::exchange::protocol::{
+use consilience::erasure::{self, Review};
+use consilience::exchange::protocol::{
     Erasures, ExchangeIo, Header, Shared, exchange, is_obsolete_after_rotation,
 };
-use crate::model::{SpaceName, Versions};
-use crate::replica::{
+use consilience_crdt::model::{SpaceName, Versions};
+use consilience_crdt::replica::{
     BatchOutcome, Client, Error, Next, Outcome, Protocol, Replica, Response, Server, VersionRow,
 };
-use crate::sim::disk::Disk;
-use crate::sim::folder::Content;
+
+use super::super::disk::Disk;
+use super::super::folder::Content;
+use super::{History, Result, member_list};
 
 /// A pull in progress.
 pub struct Pull {

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use consilience::net::proto::{CallId, Command, Input};
+use consilience_crdt::model::{SpaceName, Versions};
+
 use super::store::includes;
 use super::{FOUNDER, Simulation};
-use crate::model::{SpaceName, Versions};
-use crate::net::proto::{CallId, Command, Input};
 
 // How long `net/handle.rs` waits for a reply, in addition to the command's own timeout.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,18 +1,18 @@
 //! Plays `transport/clone_handshake.rs`: runs the clone handshake, and restarts the clone that
 //! yields.
 //!
-//! The real [`Greeter`](crate::net::proto::clones::Greeter)s assign the roles. Each end learns the
+//! The real [`Greeter`](consilience::net::proto::clones::Greeter)s assign the roles. Each end learns the
 //! result after its own delay, so handshakes can overlap, and a node can crash in between.
 
+use consilience::net::proto::backoff::back_off;
+use consilience::net::proto::membership::clone_detection::Role;
+use consilience::net::proto::{Counterpart, Encounter, Input};
+use consilience_crdt::model::ReplicaId;
 use libp2p::PeerId;
 
 use super::Simulation;
 use super::driver::{Event, Exit};
 use super::machine::generate_peer_id;
-use crate::model::ReplicaId;
-use crate::net::proto::backoff::back_off;
-use crate::net::proto::membership::clone_detection::Role;
-use crate::net::proto::{Counterpart, Encounter, Input};
 
 /// How often a handshake with a peer is attempted.
 const ATTEMPTS: u32 = 6;

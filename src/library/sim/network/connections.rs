@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use consilience::net::proto::{ClusterKey, Connected, ConnectionId, DialId, Input};
+use consilience::process::Traffic;
 use libp2p::{Multiaddr, PeerId};
 
 use super::Simulation;
@@ -10,8 +12,6 @@ use super::driver::Event;
 use super::gossip::Gossip;
 use super::machine::ProcessId;
 use super::streams::{Frame, Stream};
-use crate::net::proto::{ClusterKey, Connected, ConnectionId, DialId, Input};
-use crate::process::Traffic;
 
 /// The real transport refuses further connections.
 const CONNECTIONS_MAX: usize = 128;

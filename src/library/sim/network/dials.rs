@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use consilience::net::proto::links::address::{peer_of, without_peer};
+use consilience::net::proto::{Attempt, ClusterKey, DialId, DialTarget, Input};
 use libp2p::{Multiaddr, PeerId};
 
 use super::Simulation;
 use super::driver::Event;
-use crate::net::proto::links::address::{peer_of, without_peer};
-use crate::net::proto::{Attempt, ClusterKey, DialId, DialTarget, Input};
 
 /// The transport gives up on an address that does not answer after this time.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

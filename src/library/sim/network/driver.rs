@@ -4,6 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::time::Duration;
 
+use consilience::net::proto::membership::admission::Rules;
+use consilience::net::proto::membership::clone_detection::{Greeter, Greeting};
+use consilience::net::proto::{
+    Action, Attempt, ConnectionId, DialId, Input, Keys, Offered, Output, Setup, State,
+    Subscription, TICK,
+};
+use consilience::writer::{Journal, Result};
+use consilience_crdt::model::{Actor, SpaceName};
 use libp2p::PeerId;
 
 use super::Simulation;
@@ -15,14 +23,6 @@ use super::gossip::Source;
 use super::machine::{Files, PORT, Process, ProcessId};
 use super::streams::{Answer, Stream, Work};
 use super::writer::{Task, Writer};
-use crate::model::{Actor, SpaceName};
-use crate::net::proto::membership::admission::Rules;
-use crate::net::proto::membership::clone_detection::{Greeter, Greeting};
-use crate::net::proto::{
-    Action, Attempt, ConnectionId, DialId, Input, Keys, Offered, Output, Setup, State,
-    Subscription, TICK,
-};
-use crate::writer::{Journal, Result};
 
 /// Something that happens to a running node.
 pub enum Event {

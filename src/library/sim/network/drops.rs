@@ -1,13 +1,13 @@
 //! Plays `writer/drops.rs`: the store's part in adding and dropping a space.
 
+use consilience::tombstone;
+use consilience::writer::{ReplicaCheck, Result, SpaceVersions, changed_during_drop};
+use consilience_crdt::model::{Actor, Hash4, SpaceName, Versions};
+use consilience_crdt::replica::VersionRow;
 use crdts::Dot;
 
 use super::Simulation;
 use super::store::Store;
-use crate::model::{Actor, Hash4, SpaceName, Versions};
-use crate::replica::VersionRow;
-use crate::tombstone;
-use crate::writer::{ReplicaCheck, Result, SpaceVersions, changed_during_drop};
 
 impl Simulation {
     pub(super) fn add_space(&mut self, node: usize, space: SpaceName) -> Result<()> {

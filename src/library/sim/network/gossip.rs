@@ -1,6 +1,8 @@
 //! Gossip: the author sends a message to all of its peers, and each node that forwards it to a few
 //! random ones. Some messages are lost.
 
+use consilience::net::proto::{ClusterKey, ConnectionId, Input, Topic};
+use consilience_crdt::model::SpaceName;
 use libp2p::PeerId;
 
 use super::Simulation;
@@ -9,8 +11,6 @@ use super::machine::Machine;
 use super::store::Delta;
 use super::traffic::SHORT_GOSSIP_BYTES;
 use super::writer::Task;
-use crate::model::SpaceName;
-use crate::net::proto::{ClusterKey, ConnectionId, Input, Topic};
 
 /// The size of a gossipsub mesh.
 const FANOUT: usize = 2;

@@ -4,17 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use consilience::net::proto::Command;
+use consilience::process::PlacementState;
+use consilience::tombstone;
+use consilience::writer::SpaceVersions;
+use consilience_crdt::model::{Actor, SpaceName, Versions};
 use crdts::{CmRDT, CvRDT};
 
 use super::Simulation;
 use super::calls::{LINK_AGE_MIN, Promise};
 use super::drops::has_events;
 use super::store::includes;
-use crate::model::{Actor, SpaceName, Versions};
-use crate::net::proto::Command;
-use crate::process::PlacementState;
-use crate::tombstone;
-use crate::writer::SpaceVersions;
 
 /// The share of writes that are removals, in percent.
 const REMOVALS: u64 = 10;

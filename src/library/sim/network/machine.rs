@@ -4,21 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use consilience::net::proto::links::address::tcp;
+use consilience::net::proto::membership::admission::Rules;
+use consilience::net::proto::membership::clone_detection::Greeter;
+use consilience::net::proto::{
+    ClusterKey, ConnectionId, DialId, Keys, Offered, Saved, State, Subscription,
+};
+use consilience::writer::{Journal, SpaceVersions};
+use consilience_crdt::model::{Actor, ReplicaId, SpaceName};
 use libp2p::{Multiaddr, PeerId};
 
+use super::super::Random;
 use super::connections::Connection;
 use super::store::Store;
 use super::streams::{Link, Served, Stream};
 use super::writer::Writer;
-use crate::model::{Actor, ReplicaId, SpaceName};
-use crate::net::proto::links::address::tcp;
-use crate::net::proto::membership::admission::Rules;
-use crate::net::proto::membership::clone_detection::Greeter;
-use crate::net::proto::{
-    ClusterKey, ConnectionId, DialId, Keys, Offered, Saved, State, Subscription,
-};
-use crate::sim::Random;
-use crate::writer::{Journal, SpaceVersions};
 
 pub const PORT: u16 = 4747;
 /// The default of [`Machine::frame_time`], which is about 8 Mbit/s.

@@ -4,11 +4,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use consilience::net::proto::{CallId, Command};
+use consilience_crdt::model::SpaceName;
+
 use super::Simulation;
 use super::calls::Promise;
 use super::driver::{Event, Exit};
-use crate::model::SpaceName;
-use crate::net::proto::{CallId, Command};
 
 const DROP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest pause between two steps of a move, in milliseconds.

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use consilience::net::proto::wire::{HelloLimit, OFFER_PAGE, StreamMessage};
+use consilience::net::proto::{Input, OfferSender};
+use consilience_crdt::model::SpaceName;
 use libp2p::PeerId;
 
 use super::Simulation;
 use super::driver::Event;
 use super::streams::{Frame, Stream};
-use crate::model::SpaceName;
-use crate::net::proto::wire::{HelloLimit, OFFER_PAGE, StreamMessage};
-use crate::net::proto::{Input, OfferSender};
 
 /// So few spaces fit in the hello of an earlier version that they always take turns.
 const EARLIER_LIMIT: HelloLimit = HelloLimit {

@@ -5,16 +5,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use consilience::net::member_list::{self, Reader};
+use consilience::net::proto::{Comparison, MemberList, SpaceState, StoredSpaces};
+use consilience::process::Decision;
+use consilience::tombstone;
+use consilience_crdt::model::{Actor, ReplicaId, SpaceName, Versions};
+use consilience_crdt::replica::{Memory, Replica};
 use crdts::{CmRDT, CvRDT, Dot};
 use libp2p::PeerId;
 
-use crate::model::{Actor, ReplicaId, SpaceName, Versions};
-use crate::net::member_list::{self, Reader};
-use crate::net::proto::{Comparison, MemberList, SpaceState, StoredSpaces};
-use crate::process::Decision;
-use crate::replica::{Memory, Replica};
-use crate::sim::Random;
-use crate::tombstone;
+use super::super::Random;
 
 const INFALLIBLE: &str = "a replica in memory does not fail";
 

@@ -10,6 +10,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::time::{Duration, Instant};
 
+use consilience::net::proto::backoff::back_off;
+use consilience::net::proto::wire::{ControlMessage, StreamMessage};
+use consilience::net::proto::{
+    Comparison, ConnectionId, ControlLevel, Input, OfferReceiver, OfferSender, OfferUpdate, Polled,
+    PullResult, Pulled, Tracker, Transfer,
+};
+use consilience::writer::Journal;
+use consilience_crdt::model::{SpaceName, Versions};
+use consilience_crdt::replica::Outcome;
 use crdts::CvRDT;
 use libp2p::PeerId;
 
@@ -20,15 +29,6 @@ use super::gossip::Source;
 use super::store::Delta;
 use super::traffic::{BATCH_HEADER_BYTES, CHECK_BYTES, EVENT_BYTES, FRAME_EVENTS};
 use super::writer::Task;
-use crate::model::{SpaceName, Versions};
-use crate::net::proto::backoff::back_off;
-use crate::net::proto::wire::{ControlMessage, StreamMessage};
-use crate::net::proto::{
-    Comparison, ConnectionId, ControlLevel, Input, OfferReceiver, OfferSender, OfferUpdate, Polled,
-    PullResult, Pulled, Tracker, Transfer,
-};
-use crate::replica::Outcome;
-use crate::writer::Journal;
 
 // The limits of the real transport.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);

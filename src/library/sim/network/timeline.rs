@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
+use consilience::net::proto::Now;
+
 use super::driver::Event;
 use super::machine::ProcessId;
-use crate::net::proto::Now;
 
 /// The wall-clock time at which each run starts, since the Unix epoch.
 const WALL_START: Duration = Duration::from_secs(1_800_000_000);

@@ -7,8 +7,12 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
+use consilience::net::proto::{Input, Job, JobResult};
+use consilience::writer::Result;
+use consilience_crdt::model::{Actor, SpaceName};
 use libp2p::PeerId;
 
+use super::super::Random;
 use super::Simulation;
 use super::checks::{DECISION_DELAY_MAX, RETRY_INTERVAL};
 use super::driver::Event;
@@ -16,10 +20,6 @@ use super::gossip::Gossip;
 use super::gossip::Source;
 use super::store::{Applied, Delta, Space};
 use super::streams::{Request, Response};
-use crate::model::{Actor, SpaceName};
-use crate::net::proto::{Input, Job, JobResult};
-use crate::sim::Random;
-use crate::writer::Result;
 
 /// The longest time that a task takes, in milliseconds.
 const TASK_MS: u64 = 4;

@@ -29,8 +29,8 @@ use consilience::model::{
 use consilience::replica::{
     Client, Error, Next, Protocol, Replica, Request, Response, Server, Storage,
 };
-use consilience::sim::Random;
 use consilience::storage::{Disk, Files, Log, MemoryIndex, SpaceStorage, TemporaryFiles};
+use consilience_sim::Random;
 use serde::{Deserialize, Serialize};
 
 pub use self::targets::dumps::dumps;

@@ -33,7 +33,7 @@ const LAYERS: [&str; 22] = [
     "monitor",
     "host",
     "compat",
-    "sim",
+    "testing",
 ];
 /// The top-level modules of the package `crdt`, in the same order.
 const CRDT_LAYERS: [&str; 2] = ["model", "replica"];
@@ -357,7 +357,7 @@ fn files_do_not_import_each_other_in_a_cycle() {
     let library = sources_of("library");
     for layer in LAYERS
         .into_iter()
-        .filter(|layer| !["sim", "similarity"].contains(layer))
+        .filter(|layer| !["similarity", "testing"].contains(layer))
     {
         let mut sources = library.clone();
         sources.retain(|module, _| module.first().is_some_and(|first| first == layer));

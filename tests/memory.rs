@@ -14,8 +14,8 @@ use consilience::model::{Actor, Dot, EPISODES_MAX, Entry, EpisodeId, Hash4, Patt
 use consilience::replica::{
     Client, Memory, Piece, Replica, Request, Response, Server, State, Storage, VersionRow,
 };
-use consilience::sim::Random;
 use consilience::storage::{Index, SledIndex};
+use consilience_sim::Random;
 use peak_alloc::PeakAlloc;
 
 #[global_allocator]

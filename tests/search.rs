@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use consilience::sim::Random;
 use consilience::{Observation, Space, Store};
+use consilience_sim::Random;
 
 use crate::support::{cosine, pull, two_nodes};
 

@@ -16,7 +16,7 @@ mod zones;
 use std::sync::Mutex;
 use std::thread;
 
-use consilience::sim::Totals;
+use consilience_sim::Totals;
 
 use crate::support::is_soak;
 

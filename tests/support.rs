@@ -14,10 +14,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use consilience::model::ReplicaId;
-use consilience::sim::Random;
 use consilience::storage::{Files, Index};
 use consilience::writer::{Identity, IndexSource, Writer};
 use consilience::{Space, Store};
+use consilience_sim::Random;
 
 pub use self::replicas::*;
 use self::samples::data;

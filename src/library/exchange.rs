@@ -14,8 +14,16 @@ mod folder;
 mod key;
 mod markers;
 mod outcome;
-pub(crate) mod protocol;
-pub(crate) mod sealed;
+#[cfg(not(feature = "internals"))]
+mod protocol;
+#[cfg(feature = "internals")]
+#[doc(hidden)]
+pub mod protocol;
+#[cfg(not(feature = "internals"))]
+mod sealed;
+#[cfg(feature = "internals")]
+#[doc(hidden)]
+pub mod sealed;
 mod shared;
 mod space;
 

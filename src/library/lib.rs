@@ -157,9 +157,6 @@
     allow(dead_code, unused_imports)
 )]
 
-#[cfg(feature = "internals")]
-extern crate self as consilience;
-
 // The `internals` feature exposes private modules to tests.
 mod beliefs;
 mod compat;
@@ -184,11 +181,12 @@ mod net;
 pub mod net;
 #[doc(hidden)]
 pub mod platform;
+#[cfg(not(feature = "internals"))]
 mod process;
-mod search;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
-pub mod sim;
+pub mod process;
+mod search;
 mod similarity;
 #[cfg(not(feature = "internals"))]
 mod spaces;
@@ -201,6 +199,9 @@ mod storage;
 #[doc(hidden)]
 pub mod storage;
 mod store;
+#[cfg(feature = "internals")]
+#[doc(hidden)]
+pub mod testing;
 #[cfg(not(feature = "internals"))]
 mod tombstone;
 #[cfg(feature = "internals")]

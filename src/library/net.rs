@@ -17,7 +17,11 @@ mod handle;
 mod jobs;
 mod launcher;
 mod log_filter;
-pub(crate) mod member_list;
+#[cfg(not(feature = "internals"))]
+mod member_list;
+#[cfg(feature = "internals")]
+#[doc(hidden)]
+pub mod member_list;
 mod persist;
 pub mod proto;
 mod request;

@@ -2,10 +2,10 @@
 //! their replacements.
 #![allow(deprecated)]
 
-use consilience::sim::Random;
 use consilience::{
     Conflict, Filter, Metadata, Observation, PatternId, Query, QueryBuilder, Space, Store,
 };
+use consilience_sim::Random;
 
 use super::earlier_version::EarlierVersion;
 use crate::search::{brute_force_nearest, change, vector};

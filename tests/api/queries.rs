@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use consilience::sim::Random;
 use consilience::{Filter, Hit, Observation, Space, Store};
+use consilience_sim::Random;
 use serde_json::json;
 
 use super::earlier_version::EarlierVersion;

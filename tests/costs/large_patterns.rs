@@ -149,7 +149,7 @@ fn a_host_keeps_20_bytes_for_an_episode_also_after_a_health_check_and_a_failed_r
     const EPISODES: usize = 16_000;
     let _guard = exclusive();
     let disk = consilience::storage::TemporaryFiles::default();
-    let store = consilience::sim::store_with_log(disk.clone()).unwrap();
+    let store = consilience::testing::store_with_log(disk.clone()).unwrap();
     let episodes = || (0..EPISODES).map(|number| digest(&number.to_le_bytes()).to_string());
     for (id, vector) in [("a", [1.0, 0.0]), ("b", [0.0, 1.0])] {
         let belief = Observation::new(id).episodes(episodes()).vector(&vector);

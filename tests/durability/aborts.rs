@@ -6,8 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{self, Stdio};
 
-use consilience::sim::Random;
 use consilience::{Observation, Store};
+use consilience_sim::Random;
 
 use crate::support::{child, has_default_seeds, seeds, size};
 

@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex};
 
 use consilience::model::{Change, Dot, ReplicaId, SpaceName};
 use consilience::replica::Replica;
-use consilience::sim::Random;
 use consilience::storage::{
     Disk, Files, MemoryIndex, SpaceReplica, SpaceStorage, TemporaryFiles, lock,
 };
+use consilience_sim::Random;
 
 use crate::support::{episodes, pattern, seeds};
 

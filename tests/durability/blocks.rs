@@ -12,10 +12,10 @@ use consilience::model::{
 use consilience::replica::{
     Client, Memory, Next, Protocol, Replica, Request, Rule, Storage, pull_with, without,
 };
-use consilience::sim::{CrashingIndex, Random};
 use consilience::storage::{
     Batch, Detail, Disk, Index, SpaceReplica, SpaceStorage, TemporaryFiles, is_block, lock,
 };
+use consilience_sim::{CrashingIndex, Random};
 
 use crate::support::{self, episodes, label, pattern, replica, seeds, text};
 

@@ -8,8 +8,8 @@ use std::sync::mpsc::{RecvTimeoutError, TryRecvError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use consilience::sim::Random;
 use consilience::{Error, ErrorKind, ErrorReason, Observation, Space, Store};
+use consilience_sim::Random;
 
 use crate::support::mount::Mount;
 use crate::support::seeds;

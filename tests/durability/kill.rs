@@ -6,8 +6,8 @@ use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
 
-use consilience::sim::Random;
 use consilience::{Damage, Observation, Space, Store};
+use consilience_sim::Random;
 
 use crate::support::{child, seeds, size, variable};
 

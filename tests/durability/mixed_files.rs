@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use consilience::model::{Key, SpaceName};
-use consilience::sim::Random;
 use consilience::storage::{Batch, Index, Log, LogDirectory, MemoryIndex, SledIndex};
 use consilience::{Observation, Space, Store};
+use consilience_sim::Random;
 
 use crate::support::{self, has_default_seeds, seeds};
 

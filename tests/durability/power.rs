@@ -8,8 +8,8 @@ use std::io::Write;
 use std::path::Path;
 use std::thread;
 
-use consilience::sim::Random;
 use consilience::{Observation, Space, Store};
+use consilience_sim::Random;
 
 use self::disk::{Disk, Keep};
 use super::kill::{count, write};

@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex};
 
 use consilience::model::{Change, Digest, Observation, ReplicaId, SpaceName};
 use consilience::replica::{Memory, Replica};
-use consilience::sim::CrashingIndex;
 use consilience::storage::{Disk, Files, SpaceStorage, TemporaryFiles, lock};
 use consilience::tombstone;
 use consilience::writer::{Identity, IndexSource, Writer};
+use consilience_sim::CrashingIndex;
 use itertools::Itertools;
 
 use crate::support::{self, episodes, pattern, replica, text};

@@ -8,9 +8,9 @@ use std::time::Duration;
 use consilience::exchange::Exchanger;
 use consilience::model::{Change, ReplicaId, SpaceName};
 use consilience::replica::{Memory, Record, Replica, Storage};
-use consilience::sim::Random;
 use consilience::storage::{Disk, LogDirectory, MemoryIndex, SpaceReplica, SpaceStorage, lock};
 use consilience::{ErrorKind, Monitor, Observation, Store};
+use consilience_sim::Random;
 
 use crate::support::files::{copy_path, delete_path, log_files, use_small_log_files};
 use crate::support::{copy, describe, episodes, pattern, replica, resume, text};
@@ -357,7 +357,7 @@ fn a_pull_that_meets_a_missing_first_file_falls_back_to_a_catch_up() {
     let store = Store::open(&directory).unwrap();
     for _ in 0..2 {
         let space = SpaceName::new("space").unwrap();
-        consilience::sim::stores::pull(&peer, &store, &space, usize::MAX).unwrap();
+        consilience::testing::pull(&peer, &store, &space, usize::MAX).unwrap();
     }
     assert_eq!(peer.space("space").unwrap().len(), Ok(21));
 }

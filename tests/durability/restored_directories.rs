@@ -7,8 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use consilience::model::SpaceName;
-use consilience::sim::{Random, stores};
+use consilience::testing;
 use consilience::{ErrorKind, Observation, Store};
+use consilience_sim::Random;
 
 use crate::support::files::{copy_path, delete_path, log_files, paths_in, use_small_log_files};
 use crate::support::{has_default_seeds, seeds};
@@ -32,7 +33,7 @@ fn ids(store: &Store) -> Ids {
 
 fn pull(to: &Store, from: &Store) {
     for tenant in TENANTS {
-        stores::pull(to, from, &SpaceName::new(tenant).unwrap(), usize::MAX).unwrap();
+        testing::pull(to, from, &SpaceName::new(tenant).unwrap(), usize::MAX).unwrap();
     }
 }
 

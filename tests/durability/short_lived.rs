@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use consilience::model::codec::entries_digest;
 use consilience::model::{Digest, Key, SpaceName};
-use consilience::sim::Random;
 use consilience::storage::{Detail, LogDirectory, MemoryIndex};
 use consilience::writer::{IndexSource, SpaceReplica, Writer};
 use consilience::{Observation, Store};
+use consilience_sim::Random;
 
 use crate::support::{self, random_change, seeds};
 

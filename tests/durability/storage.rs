@@ -8,10 +8,10 @@ use consilience::model::{Change, Digest, Entries, EpisodeId, ReplicaId, SpaceNam
 use consilience::replica::{
     Client, Memory, Next, Outcome, Replica, Request, Server, Storage, pull_with,
 };
-use consilience::sim::{CrashingIndex, Random};
 use consilience::storage::{
     Batch, Disk, Index, Log, LogDirectory, MemoryIndex, SpaceStorage, Visit,
 };
+use consilience_sim::{CrashingIndex, Random};
 
 use crate::support::{
     copy, episodes, has_default_seeds, observe, pattern, random_change, replica, resume, seeds,

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use consilience::model::Event;
 use consilience::model::codec::{Sequence, encode};
-use consilience::sim::Random;
 use consilience::{Beliefs, ErrorKind, Feed, Observation, Space, Store};
+use consilience_sim::Random;
 
 use crate::support::{cosine, pull};
 

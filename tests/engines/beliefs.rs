@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use consilience::sim::Random;
 use consilience::{Observation, Pattern, Space, Store};
+use consilience_sim::Random;
 
 use crate::support::{cosine, pull, two_nodes};
 

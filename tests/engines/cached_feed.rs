@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use consilience::sim::store_with_log;
 use consilience::storage::TemporaryFiles;
+use consilience::testing::store_with_log;
 use consilience::{
     CachedFeed, ErrorKind, ErrorReason, Monitor, Observation, Pattern, Space, Store,
 };

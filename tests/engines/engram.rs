@@ -7,8 +7,8 @@ use std::process::Stdio;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use consilience::sim::store_with_log;
 use consilience::storage::TemporaryFiles;
+use consilience::testing::store_with_log;
 use consilience::{Config, Monitor, Space, Store};
 use jiff::Timestamp;
 use serde_json::{Value, json};

@@ -5,9 +5,8 @@ mod bad_disk;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use consilience::sim::store_with_log;
-use consilience::sim::stores::{pull, with_tombstones};
 use consilience::storage::TemporaryFiles;
+use consilience::testing::{pull, store_with_log, with_tombstones};
 use consilience::{
     CachedFeed, ConnectionSettings, Error, ErrorKind, ErrorReason, Host, Observation, Store, Tenant,
 };

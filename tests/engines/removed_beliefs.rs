@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use consilience::model::EPISODES_MAX;
-use consilience::sim::Random;
 use consilience::{Feed, Observation, Space, Store};
+use consilience_sim::Random;
 
 use crate::support::{pull, seeds};
 

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use consilience::sim::Random;
 use consilience::tombstone::Tombstone;
 use consilience::{CurrentBelief, Feed, Observation, Pattern, Space, Store};
+use consilience_sim::Random;
 
 use super::tombstones::sync;
 use crate::support::seeds;

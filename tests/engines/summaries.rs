@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use consilience::sim::Random;
 use consilience::{Filter, Observation, QueryBuilder, Space, Store};
+use consilience_sim::Random;
 
 use crate::support::pull;
 

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use consilience::sim::Random;
 use consilience::tombstone::{Tombstone, space_of};
 use consilience::{EpisodeId, Feed, Observation, Space, Store};
+use consilience_sim::Random;
 
 use crate::support::{pull, seeds};
 

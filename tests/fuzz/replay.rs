@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use consilience::model::codec::{digest, encode};
 use consilience::replica::Record;
-use consilience::sim::sealed;
 use consilience::{Observation, Store};
+use consilience_sim::sealed;
 
 use super::log_files;
 use super::targets::remotes::{KEY, SEPARATOR, exchange};

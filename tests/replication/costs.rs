@@ -3,7 +3,7 @@
 
 use consilience::model::Change;
 use consilience::replica::{Memory, Outcome, Replica};
-use consilience::sim::Random;
+use consilience_sim::Random;
 
 use crate::support::{Cost, Link, assert_golden, copy, episodes, observe, pattern, replica};
 

@@ -1,12 +1,12 @@
 //! For each convergence rule, a short history that fails when the rule is disabled.
 
 use consilience::replica::{Rule, without};
-use consilience::sim::Keep::{Batches, Nothing};
-use consilience::sim::Step::{
+use consilience_sim::Keep::{Batches, Nothing};
+use consilience_sim::Step::{
     self, CloneNode, Crash, Gossip, Lose, Merge, Observe, Pull, Remove, Resume, Retract, Suspend,
     SyncOffline, Truncate,
 };
-use consilience::sim::{Network, Plan, run};
+use consilience_sim::{Network, Plan, run};
 
 /// Cites episode 0.
 const A: u8 = 1;

@@ -13,7 +13,7 @@ use consilience::model::{
 use consilience::replica::{
     Abridgement, BatchOutcome, EventHashes, Listing, Piece, Request, Response, State, VersionRow,
 };
-use consilience::sim::Random;
+use consilience_sim::Random;
 
 use crate::support::{
     assert_golden, describe, episodes, label, metadata, observe, pattern, replica, seeds, text,

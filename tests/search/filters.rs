@@ -2,8 +2,8 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use consilience::sim::Random;
 use consilience::{Filter, Observation, Pattern, QueryBuilder, Space, Store};
+use consilience_sim::Random;
 use serde_json::{Value, json};
 
 use crate::support::{cosine, seeds};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use consilience::sim::Random;
 use consilience::{Filter, Observation, Space, Store};
+use consilience_sim::Random;
 use serde_json::json;
 
 use crate::support::{cosine, seeds};

@@ -1,6 +1,6 @@
 //! Deterministic simulation of whole clusters with fault injection.
 
-use consilience::sim::{Failure, Plan, Stored, Totals, run, run_on, shrink, spread};
+use consilience_sim::{Failure, Plan, Stored, Totals, run, run_on, shrink, spread};
 
 use super::run_all;
 use crate::support::{has_default_seeds, seeds};

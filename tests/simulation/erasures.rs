@@ -1,7 +1,7 @@
-//! Simulates erasures in random histories: see `src/library/sim/erasure.rs`.
+//! Simulates erasures in random histories: see `tests/sim/erasure.rs`.
 
 use consilience::replica::{Rule, without};
-use consilience::sim::erasure;
+use consilience_sim::erasure;
 
 use super::run_all;
 use crate::support::seeds;

@@ -4,8 +4,8 @@
 //! bug. `CONSILIENCE_NODES` sets the size of the clusters in which spaces move.
 
 use consilience::net::proto::Safeguard;
-use consilience::sim::Totals;
-use consilience::sim::network::{PlantedBug, Rebalancing, Report, Scenario};
+use consilience_sim::Totals;
+use consilience_sim::network::{PlantedBug, Rebalancing, Report, Scenario};
 
 use crate::support::{has_default_seeds, seeds, variable};
 

@@ -1,7 +1,7 @@
 //! Simulates large clusters, in which each node connects to only some of the others.
 
-use consilience::sim::Random;
-use consilience::sim::crowd::{Crowd, Layout, Schedule, Sent};
+use consilience_sim::Random;
+use consilience_sim::crowd::{Crowd, Layout, Schedule, Sent};
 
 use crate::support::{seeds, size, variable};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use consilience::net::proto::Safeguard;
-use consilience::sim::network::{Cost, Scenario, Workload};
+use consilience_sim::network::{Cost, Scenario, Workload};
 
 use crate::support::{seeds, size};
 

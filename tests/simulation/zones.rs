@@ -1,6 +1,6 @@
 //! Compares preferring peers in the same zone with the alternatives.
 
-use consilience::sim::crowd::{Crowd, Layout, Schedule, ZoneRule};
+use consilience_sim::crowd::{Crowd, Layout, Schedule, ZoneRule};
 
 use crate::support::{seeds, variable};
 

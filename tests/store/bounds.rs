@@ -13,8 +13,8 @@ use consilience::model::{
     Change, Digest, EpisodeId, NewDescription, SpaceName, Text, Versions, without_opinion,
 };
 use consilience::replica::{Client, Memory, Next, Replica, Request, Response, Server};
-use consilience::sim::Random;
 use consilience::writer::{SpaceReplica, Writer};
+use consilience_sim::Random;
 
 use self::disk::{FILE, SmallDisk};
 use crate::support::{self, ask, pattern, seeds};

@@ -4,8 +4,8 @@ use std::fs;
 use std::io::BufReader;
 
 use consilience::model::SpaceName;
-use consilience::sim::Random;
 use consilience::{ErrorKind, Observation, Store};
+use consilience_sim::Random;
 
 use super::{dump, load, rain};
 

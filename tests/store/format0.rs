@@ -11,8 +11,8 @@ use std::process::{Command, Stdio};
 use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
 
-use consilience::sim::Random;
 use consilience::{ErrorKind, Maintenance, Observation, Pattern, Store};
+use consilience_sim::Random;
 use serde_json::{Value, json};
 
 use crate::support::mount::Mount;

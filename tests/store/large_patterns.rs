@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{io, thread};
 
 use consilience::model::{Change, EpisodeId, SpaceName};
-use consilience::sim::{CrashingIndex, Random};
 use consilience::storage::{Batch, Index, MemoryIndex, TemporaryFiles, Visit, is_block};
 use consilience::writer::Writer;
 use consilience::{Observation, Store};
+use consilience_sim::{CrashingIndex, Random};
 
 use crate::support::{self, pattern, seeds, size};
 

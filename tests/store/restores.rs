@@ -1,7 +1,7 @@
 //! Tests what a restore brings back, who it names as the author, and who can change the result.
 
-use consilience::sim::store_with_log;
 use consilience::storage::TemporaryFiles;
+use consilience::testing::store_with_log;
 use consilience::{Observation, Space, Store};
 
 use super::{dump, load};

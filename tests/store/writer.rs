@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use consilience::model::{self, EpisodeId, PatternId, SpaceName};
 use consilience::replica::Storage;
-use consilience::sim::{CrashingIndex, Random};
 use consilience::storage::{MemoryIndex, TemporaryFiles};
 use consilience::writer::{SpaceReplica, Writer};
 use consilience::{ErrorKind, ErrorReason};
+use consilience_sim::{CrashingIndex, Random};
 
 use crate::support::{self, random_change, seeds};
 

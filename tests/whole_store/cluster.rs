@@ -8,9 +8,9 @@ mod syncs;
 use std::collections::BTreeMap;
 use std::{fs, vec};
 
-use consilience::sim::Random;
-use consilience::sim::stores::resume_roots;
+use consilience::testing::resume_roots;
 use consilience::{ConnectionSettings, Error, ErrorKind, ErrorReason, Versions};
+use consilience_sim::Random;
 use itertools::{Itertools, iproduct};
 use tempfile::TempDir;
 

@@ -10,8 +10,8 @@ use std::thread::{self, ThreadId};
 use std::time::{Duration, SystemTime};
 
 use consilience::platform::environment::{self, Environment, Limit};
-use consilience::sim::Random;
 use consilience::{ConnectionSettings, Error, Host, Space, Store};
+use consilience_sim::Random;
 
 use super::plan::TENANTS;
 use crate::support::files::{copy_path, delete_path};

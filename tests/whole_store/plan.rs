@@ -1,6 +1,6 @@
 //! The steps of a history, and how a seed chooses them. Any list of steps is a valid history.
 
-use consilience::sim::Random;
+use consilience_sim::Random;
 
 pub const NODES: usize = 3;
 pub const TENANTS: [&str; 2] = ["acme", "zenith"];

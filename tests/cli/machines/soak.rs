@@ -7,18 +7,15 @@ use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use consilience_sim::Random;
 use serde_json::json;
 
-use self::random::Random;
 use super::hosts::Networks;
 use super::{Machine, are_in_sync, join, machines};
 use crate::seeds::seeds;
 use crate::shim::library;
 use crate::sync::oracle::{Oracle, check};
 use crate::until;
-
-#[path = "../../support/random.rs"]
-mod random;
 
 const NODES: usize = 5;
 /// The number of patterns with embeddings per node. Only that node writes them.

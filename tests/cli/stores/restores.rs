@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use consilience::sim::Random;
 use consilience::{ConnectionSettings, Host, Observation, Space, Store};
 use consilience_memory::{Pins, text};
+use consilience_sim::Random;
 
 use super::clones::copy_folder;
 use crate::ok;

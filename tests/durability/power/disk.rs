@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use consilience::sim::Random;
+use consilience_sim::Random;
 
 use crate::shim::{CREATES, Event, SyncCall, TRUNCATES};
 

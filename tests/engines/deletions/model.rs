@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
-use consilience::sim::Random;
 use consilience::{Feed, Observation, Space, Tenant};
+use consilience_sim::Random;
 
 use super::{delete, space};
 use crate::support::{seeds, tenant};

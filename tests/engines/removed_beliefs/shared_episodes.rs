@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use consilience::Observation;
-use consilience::sim::Random;
+use consilience_sim::Random;
 
 use super::{NONE, Node};
 use crate::support::seeds;

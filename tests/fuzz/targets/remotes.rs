@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use consilience::exchange::{Exchanged, Exchanger};
-use consilience::sim::sealed::seal;
 use consilience::{Error, Store};
+use consilience_sim::sealed::seal;
 
 use super::dumps::check_dump;
 

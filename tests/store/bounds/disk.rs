@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use consilience::sim::CrashingIndex;
 use consilience::storage::{Files, TemporaryFiles};
 use consilience::writer::Writer;
+use consilience_sim::CrashingIndex;
 
 use crate::support;
 

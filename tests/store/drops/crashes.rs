@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use consilience::model::codec::{encode, read};
 use consilience::model::{Change, Key, Versions};
 use consilience::replica::Record;
-use consilience::sim::{CrashingIndex, Random};
 use consilience::storage::{Files, Index, Log, MemoryIndex, TemporaryFiles};
 use consilience::writer::Writer;
 use consilience::{Error, ErrorReason, Maintenance, Store};
+use consilience_sim::{CrashingIndex, Random};
 
 use super::{add, assert_dropped, begin, corrupt, drop_space, finish, name, note, writer_of};
 use crate::support::{self, seeds};

@@ -3,7 +3,7 @@
 use std::fs;
 
 use consilience::Error;
-use consilience::sim::stores::finish_erasures;
+use consilience::testing::finish_erasures;
 
 use crate::support::files::paths_in;
 use crate::whole_store::node::Node;

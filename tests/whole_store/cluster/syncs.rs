@@ -3,7 +3,7 @@
 use consilience::Error;
 use consilience::exchange::Exchanger;
 use consilience::replica::Outcome;
-use consilience::sim::stores::{pull, with_tombstones};
+use consilience::testing::{pull, with_tombstones};
 
 use super::Cluster;
 use crate::whole_store::oracle::{Promise, Promises};

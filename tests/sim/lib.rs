@@ -17,20 +17,14 @@ mod index;
 pub mod network;
 mod oracle;
 mod plan;
-#[path = "../../tests/support/random.rs"]
+#[path = "../support/random.rs"]
 mod random;
 pub mod sealed;
 mod shrink;
 pub mod spread;
 mod stored;
-pub mod stores;
 
 use std::collections::BTreeMap;
-
-use crate::process::{Access, Local};
-use crate::storage::TemporaryFiles;
-use crate::store::{Mode, Store};
-use crate::writer::Error;
 
 pub use cluster::Cluster;
 pub use disk::{Disk, Keep, Medium};
@@ -40,12 +34,6 @@ pub use plan::{Network, Plan, Step};
 pub use random::Random;
 pub use shrink::shrink;
 pub use stored::Stored;
-
-/// Creates an in-memory store whose log is in `files`, so that a test can fill its disk.
-pub fn store_with_log(files: TemporaryFiles) -> Result<Store, Error> {
-    let access = Access::private(Local::with_log(files)?);
-    Ok(Store::new(access, Mode::ReadWrite))
-}
 
 /// Statistics accumulated over successful runs.
 #[derive(Clone, Debug, Default)]

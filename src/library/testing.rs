@@ -1,12 +1,21 @@
-//! Scripts the work that real stores otherwise do in the background: pulls and erasures.
+//! Lets tests reach into real stores: it gives them a log that they control, and scripts the work
+//! that a store otherwise does in the background, which is pulls and erasures.
 
 use crate::model::SpaceName;
+use crate::process::{Access, Local};
 use crate::replica::{Client, Error, Next, Outcome, Protocol, Replica, Server};
-use crate::store::Store;
+use crate::storage::TemporaryFiles;
+use crate::store::{Mode, Store};
 use crate::tombstone::space_of;
 use crate::writer::Result;
 
 const LOCAL: &str = "this process has the store open";
+
+/// Creates an in-memory store whose log is in `files`, so that a test can fill its disk.
+pub fn store_with_log(files: TemporaryFiles) -> Result<Store> {
+    let access = Access::private(Local::with_log(files)?);
+    Ok(Store::new(access, Mode::ReadWrite))
+}
 
 /// Returns a space and the space of its tombstones.
 pub fn with_tombstones(space: &str) -> Result<[SpaceName; 2]> {

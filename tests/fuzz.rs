@@ -19,17 +19,17 @@ mod targets {
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use consilience::model::codec::{
+use consilience::storage::{Disk, Files, Log, MemoryIndex, SpaceStorage, TemporaryFiles};
+use consilience_crdt::model::codec::{
     self, Assembler, Compression, HEADER, MESSAGE_MAX, Sequence, content_digest, encode,
 };
-use consilience::model::{
+use consilience_crdt::model::{
     Change, Content, Digest, Embedding, EpisodeId, Event, Label, NewDescription, Observation,
     PatternId, Ratio, ReplicaId, SpaceName, Text,
 };
-use consilience::replica::{
+use consilience_crdt::replica::{
     Client, Error, Next, Protocol, Replica, Request, Response, Server, Storage,
 };
-use consilience::storage::{Disk, Files, Log, MemoryIndex, SpaceStorage, TemporaryFiles};
 use consilience_sim::Random;
 use serde::{Deserialize, Serialize};
 
@@ -424,7 +424,7 @@ impl Node {
         node
     }
 
-    fn rewrite_log(&mut self) -> Result<(), consilience::replica::Error> {
+    fn rewrite_log(&mut self) -> Result<(), consilience_crdt::replica::Error> {
         self.replicas.iter_mut().try_for_each(Replica::merge_all)?;
         let cut = self.disk.lock().unwrap().seal_files()?;
         for replica in &mut self.replicas {

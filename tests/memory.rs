@@ -9,12 +9,14 @@ use std::io::{BufReader, BufWriter, Write};
 use std::sync::{Arc, Mutex};
 
 use consilience::Store;
-use consilience::model::codec::{Assembler, FRAME_MAX, WIRE_VERSION, encode, frames};
-use consilience::model::{Actor, Dot, EPISODES_MAX, Entry, EpisodeId, Hash4, PatternId, ReplicaId};
-use consilience::replica::{
+use consilience::storage::{Index, SledIndex};
+use consilience_crdt::model::codec::{Assembler, FRAME_MAX, WIRE_VERSION, encode, frames};
+use consilience_crdt::model::{
+    Actor, Dot, EPISODES_MAX, Entry, EpisodeId, Hash4, PatternId, ReplicaId,
+};
+use consilience_crdt::replica::{
     Client, Memory, Piece, Replica, Request, Response, Server, State, Storage, VersionRow,
 };
-use consilience::storage::{Index, SledIndex};
 use consilience_sim::Random;
 use peak_alloc::PeakAlloc;
 

@@ -13,10 +13,10 @@ use std::io::BufReader;
 use std::path::Path;
 use std::sync::Arc;
 
-use consilience::model::ReplicaId;
 use consilience::storage::{Files, Index};
 use consilience::writer::{Identity, IndexSource, Writer};
 use consilience::{Space, Store};
+use consilience_crdt::model::ReplicaId;
 use consilience_sim::Random;
 
 pub use self::replicas::*;

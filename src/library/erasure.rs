@@ -29,7 +29,7 @@ mod stored;
 mod tests;
 mod whole;
 
-pub use crate::replica::ALL_PATTERNS;
+pub use consilience_crdt::replica::ALL_PATTERNS;
 pub use list::{acknowledgements, share};
 pub use request::ErasedSpaces;
 #[cfg(feature = "internals")]

@@ -44,13 +44,14 @@ use self::key::KeyFile;
 pub use self::key::{adopt_key, has_outdated_key, is_other_key, ordinary_key};
 use self::markers::Standing;
 pub use self::outcome::Exchanged;
+use consilience_crdt::model::codec::{digest, encode};
+use consilience_crdt::model::{Digest, SpaceName};
+
 use self::protocol::{Erasures, provided};
 use self::space::SharedSpace;
 use crate::directory::with_denial;
 use crate::erasure::{self, Erasure, Progress};
 use crate::keys::record_exchange;
-use crate::model::codec::{digest, encode};
-use crate::model::{Digest, SpaceName};
 use crate::process::Call;
 use crate::spaces::{Channel, SPACES_MAX, SavedSpaces};
 use crate::store::{self, Space, SpacePolicy, Store};

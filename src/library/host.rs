@@ -17,8 +17,9 @@ use std::time::{Duration, Instant};
 
 use self::shared::Shared;
 pub use self::tenant::Tenant;
+use consilience_crdt::model::SpaceName;
+
 use self::worker::Worker;
-use crate::model::SpaceName;
 use crate::monitor::Monitor;
 use crate::net::ConnectionSettings;
 use crate::platform::sync_data;

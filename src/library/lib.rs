@@ -218,18 +218,17 @@ pub use beliefs::{BeliefSummaries, BeliefSummary, Beliefs, CurrentBelief};
 #[allow(deprecated)]
 pub use compat::{Belief, Query};
 pub use compat::{Conflict, PatternGroup};
-#[doc(hidden)]
-pub use consilience_crdt::{model, replica};
+#[doc(inline)]
+pub use consilience_crdt::model::{
+    Contribution, Digest, EpisodeId, Field, FieldValue, Label, Metadata, Pattern, PatternId,
+    Snapshot, SpaceName, Summary, Text, WrittenValue,
+};
 pub use feed::{CachedFeed, Feed, FeedSnapshot, Report};
 #[cfg(feature = "net")]
 pub use host::{Host, Tenant};
 #[doc(hidden)]
 pub use keys::Membership;
 pub use keys::SharedKey;
-pub use model::{
-    Contribution, Digest, EpisodeId, Field, FieldValue, Label, Metadata, Pattern, PatternId,
-    Snapshot, SpaceName, Summary, Text, WrittenValue,
-};
 pub use monitor::Monitor;
 #[cfg(feature = "net")]
 #[doc(hidden)]

@@ -1,7 +1,7 @@
 //! Keeps the spaces of a store in sync with those of its peers.
 //!
 //! A cluster is defined by a secret key, without which a connection ends before any protocol is
-//! negotiated. New events spread by gossip, and pulls (see [`crate::replica`]) fetch whatever
+//! negotiated. New events spread by gossip, and pulls (see [`consilience_crdt::replica`]) fetch whatever
 //! gossip misses.
 //!
 //! All decisions are made by [`proto`], a state machine without I/O. The `driver` feeds it with

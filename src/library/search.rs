@@ -30,8 +30,11 @@ pub use self::text::keywords::Keywords;
 pub use self::threads::{THREADS, in_parallel};
 use self::vectors::Documents;
 pub use self::vectors::SearchHit;
-use crate::model::codec::digest;
-use crate::model::{Digest, EpisodeId, Invalid, Metadata, Pattern, PatternId, SpaceName};
+use consilience_crdt::model::codec::digest;
+use consilience_crdt::model::{
+    Digest, EpisodeId, Invalid, Metadata, Pattern, PatternId, SpaceName,
+};
+
 use crate::writer::{Result, Writer, lock};
 
 /// A scan reads about this many patterns in the time that it takes to look up one.

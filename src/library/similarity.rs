@@ -3,9 +3,8 @@
 // Only inlined code is compiled with the SIMD features that `dispatch!` selects.
 #![allow(clippy::inline_always)]
 
+use consilience_crdt::model::PatternId;
 use fearless_simd::{Level, dispatch};
-
-use crate::model::PatternId;
 
 /// The norm of a quantized vector, chosen so that a dot product fits in 32 bits.
 pub const NORM: f64 = 32_767.0;

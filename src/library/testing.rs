@@ -1,9 +1,10 @@
 //! Lets tests reach into real stores: it gives them a log that they control, and scripts the work
 //! that a store otherwise does in the background, which is pulls and erasures.
 
-use crate::model::SpaceName;
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::replica::{Client, Error, Next, Outcome, Protocol, Replica, Server};
+
 use crate::process::{Access, Local};
-use crate::replica::{Client, Error, Next, Outcome, Protocol, Replica, Server};
 use crate::storage::TemporaryFiles;
 use crate::store::{Mode, Store};
 use crate::tombstone::space_of;

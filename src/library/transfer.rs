@@ -19,7 +19,7 @@ mod values;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::lines::EVENTS_MAX;
-use crate::model::{Digest, Key, PatternId, SpaceName};
+use consilience_crdt::model::{Digest, Key, PatternId, SpaceName};
 
 /// The digest of each readable pattern in a space.
 type Digests = BTreeMap<Key, Digest>;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use consilience::model::codec::encode;
 use consilience::platform::{Listener, Stream};
 use consilience::{ErrorKind, Store};
+use consilience_crdt::model::codec::encode;
 use tempfile::TempDir;
 
 const SOCKET: &str = "control.sock";

@@ -1,11 +1,11 @@
 //! Patterns that have gained their episodes a few at a time.
 
-use consilience::model::codec::digest;
-use consilience::model::{Actor, Dot, Entries, Entry, EpisodeId, Versions};
 use consilience::platform::environment::{self, Environment, Limit};
 use consilience::storage::Checkpoint;
 use consilience::writer::Writer;
 use consilience::{Feed, Observation, Store};
+use consilience_crdt::model::codec::digest;
+use consilience_crdt::model::{Actor, Dot, Entries, Entry, EpisodeId, Versions};
 
 use crate::log::{CountingLog, cite, space};
 use crate::{allocated, assert_growth, exclusive};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use consilience::model::{Change, EpisodeId, PatternId, SpaceName};
 use consilience::storage::{Files, MemoryIndex, TemporaryFiles};
 use consilience::writer::{Identity, IndexSource, Writer};
+use consilience_crdt::model::{Change, EpisodeId, PatternId, SpaceName};
 
 #[derive(Clone, Default)]
 pub struct CountingLog {

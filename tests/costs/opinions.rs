@@ -1,9 +1,9 @@
 //! A pattern on which many nodes have an opinion.
 
-use consilience::model::codec::encode;
-use consilience::model::{self, Change, PatternId, Ratio, ReplicaId};
-use consilience::replica::{Memory, Replica};
 use consilience::{Observation, Store};
+use consilience_crdt::model::codec::encode;
+use consilience_crdt::model::{self, Change, PatternId, Ratio, ReplicaId};
+use consilience_crdt::replica::{Memory, Replica};
 
 use crate::{allocated, assert_growth, exclusive};
 

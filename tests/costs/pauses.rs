@@ -1,7 +1,7 @@
 //! Calls that must not make other writes wait in proportion to the store.
 
-use consilience::model::{Change, PatternId};
 use consilience::writer::{SpaceReplica, Writer};
+use consilience_crdt::model::{Change, PatternId};
 
 use crate::log::{CountingLog, cite, space};
 use crate::{allocated, assert_growth, exclusive};

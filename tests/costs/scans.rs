@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consilience::erasure::{ALL_PATTERNS, Cleanup, Erasure, ErasureIo, Review};
-use consilience::model::codec::key;
-use consilience::model::{
-    Change, EpisodeId, Key, NewDescription, PatternId, SpaceName, Text, without_opinion,
-};
-use consilience::replica::{self, AnyReplica};
 use consilience::storage::{MemoryIndex, TemporaryFiles};
 use consilience::writer::{Identity, IndexSource, Writer};
 use consilience::{Error, Observation, Store};
+use consilience_crdt::model::codec::key;
+use consilience_crdt::model::{
+    Change, EpisodeId, Key, NewDescription, PatternId, SpaceName, Text, without_opinion,
+};
+use consilience_crdt::replica::{self, AnyReplica};
 
 use crate::{allocated, assert_growth, exclusive};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use consilience::model::{NewDescription, PatternId, Text, Versions, without_opinion};
 use consilience::storage::Files;
 use consilience::writer::Writer;
+use consilience_crdt::model::{NewDescription, PatternId, Text, Versions, without_opinion};
 
 use crate::log::{CountingLog, cite, space};
 use crate::{assert_growth, exclusive};

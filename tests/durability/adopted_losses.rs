@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, Mutex};
 
-use consilience::model::{Change, Dot, ReplicaId, SpaceName};
-use consilience::replica::Replica;
 use consilience::storage::{
     Disk, Files, MemoryIndex, SpaceReplica, SpaceStorage, TemporaryFiles, lock,
 };
+use consilience_crdt::model::{Change, Dot, ReplicaId, SpaceName};
+use consilience_crdt::replica::Replica;
 use consilience_sim::Random;
 
 use crate::support::{episodes, pattern, seeds};

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::{Arc, Mutex};
 
-use consilience::model::{
+use consilience::storage::{
+    Batch, Detail, Disk, Index, SpaceReplica, SpaceStorage, TemporaryFiles, is_block, lock,
+};
+use consilience_crdt::model::{
     Author, Change, Entries, EpisodeId, Event, Hash4, Observation, Parts, PatternId, Ratio,
     Removed, ReplicaId, SpaceName,
 };
-use consilience::replica::{
+use consilience_crdt::replica::{
     Client, Memory, Next, Protocol, Replica, Request, Rule, Storage, pull_with, without,
-};
-use consilience::storage::{
-    Batch, Detail, Disk, Index, SpaceReplica, SpaceStorage, TemporaryFiles, is_block, lock,
 };
 use consilience_sim::{CrashingIndex, Random};
 
@@ -541,7 +541,7 @@ fn a_server_compares_a_root_although_its_own_is_suspended() -> Result {
     let (mut node, entries) = with_large_pattern();
     let mut peer = replica(2);
     peer.pull_from(&mut node.replica)?;
-    let loss = consilience::replica::IndexChange::Pattern(peer.key(&pattern("p")), None);
+    let loss = consilience_crdt::replica::IndexChange::Pattern(peer.key(&pattern("p")), None);
     peer.storage_mut().apply(vec![loss])?;
 
     let mut peer = support::copy(&peer, 2);

@@ -4,9 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use consilience::model::{Key, SpaceName};
 use consilience::storage::{Batch, Index, MemoryIndex, TemporaryFiles, Visit};
 use consilience::writer::{Result, Writer};
+use consilience_crdt::model::{Key, SpaceName};
 
 use crate::support::{episodes, observe, pattern, writer};
 

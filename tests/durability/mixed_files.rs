@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use consilience::model::{Key, SpaceName};
 use consilience::storage::{Batch, Index, Log, LogDirectory, MemoryIndex, SledIndex};
 use consilience::{Observation, Space, Store};
+use consilience_crdt::model::{Key, SpaceName};
 use consilience_sim::Random;
 
 use crate::support::{self, has_default_seeds, seeds};
@@ -343,7 +343,7 @@ fn an_embedding_of_another_pattern_is_an_error() {
     let number = writer.space(&space).unwrap().number;
     let reader = writer.reader();
     let [rain, snow] = ["rain", "snow"].map(|id| {
-        let key = consilience::model::codec::key("default", &support::pattern(id));
+        let key = consilience_crdt::model::codec::key("default", &support::pattern(id));
         reader
             .pattern(number, &key, consilience::storage::Detail::Head)
             .unwrap()
@@ -377,7 +377,7 @@ fn verify_finds_a_missing_row_and_repair_rebuilds_the_index() {
         .unwrap();
     assert_eq!(writer.check_index().unwrap().mismatches, 0);
 
-    let key = consilience::model::codec::key("default", &support::pattern("rain"));
+    let key = consilience_crdt::model::codec::key("default", &support::pattern("rain"));
     let mut removal = Batch::new();
     let mut collect = |row: &[u8], _: &[u8]| {
         if row.ends_with(&key.0) {

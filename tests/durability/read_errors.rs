@@ -6,11 +6,11 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use consilience::model::{Change, Digest, Observation, ReplicaId, SpaceName};
-use consilience::replica::{Memory, Replica};
 use consilience::storage::{Disk, Files, SpaceStorage, TemporaryFiles, lock};
 use consilience::tombstone;
 use consilience::writer::{Identity, IndexSource, Writer};
+use consilience_crdt::model::{Change, Digest, Observation, ReplicaId, SpaceName};
+use consilience_crdt::replica::{Memory, Replica};
 use consilience_sim::CrashingIndex;
 use itertools::Itertools;
 

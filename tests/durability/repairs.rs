@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use consilience::exchange::Exchanger;
-use consilience::model::{Change, ReplicaId, SpaceName};
-use consilience::replica::{Memory, Record, Replica, Storage};
 use consilience::storage::{Disk, LogDirectory, MemoryIndex, SpaceReplica, SpaceStorage, lock};
 use consilience::{ErrorKind, Monitor, Observation, Store};
+use consilience_crdt::model::{Change, ReplicaId, SpaceName};
+use consilience_crdt::replica::{Memory, Record, Replica, Storage};
 use consilience_sim::Random;
 
 use crate::support::files::{copy_path, delete_path, log_files, use_small_log_files};
@@ -157,7 +157,7 @@ fn a_text_that_the_log_never_had_is_reported_until_it_is_written_again() {
     let change = describe("tea", 1, text("green"));
     let mut event = replica(1).write(&change, 1).unwrap().remove(0);
     event.contents.clear();
-    let hash = consilience::model::codec::event_hash(&event);
+    let hash = consilience_crdt::model::codec::event_hash(&event);
     let record = Arc::new(Record::Event { event, hash });
     SpaceStorage::existing(disk.clone(), 0)
         .append(&record)

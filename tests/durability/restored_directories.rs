@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use consilience::model::SpaceName;
 use consilience::testing;
 use consilience::{ErrorKind, Observation, Store};
+use consilience_crdt::model::SpaceName;
 use consilience_sim::Random;
 
 use crate::support::files::{copy_path, delete_path, log_files, paths_in, use_small_log_files};

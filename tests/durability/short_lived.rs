@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use consilience::model::codec::entries_digest;
-use consilience::model::{Digest, Key, SpaceName};
 use consilience::storage::{Detail, LogDirectory, MemoryIndex};
 use consilience::writer::{IndexSource, SpaceReplica, Writer};
 use consilience::{Observation, Store};
+use consilience_crdt::model::codec::entries_digest;
+use consilience_crdt::model::{Digest, Key, SpaceName};
 use consilience_sim::Random;
 
 use crate::support::{self, random_change, seeds};
@@ -30,7 +30,7 @@ fn open(store: &Path) -> Writer {
 fn patterns(writer: &Writer, name: &SpaceName) -> Vec<(Key, Digest)> {
     let number = writer.space(name).unwrap().number;
     let mut digests = Vec::new();
-    let mut visit = |key, stored: consilience::replica::Excerpt| {
+    let mut visit = |key, stored: consilience_crdt::replica::Excerpt| {
         digests.push((key, entries_digest(&stored.entries)));
         Ok(true)
     };

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use consilience::model::{Change, Digest, Entries, EpisodeId, ReplicaId, SpaceName, Versions};
-use consilience::replica::{
-    Client, Memory, Next, Outcome, Replica, Request, Server, Storage, pull_with,
-};
 use consilience::storage::{
     Batch, Disk, Index, Log, LogDirectory, MemoryIndex, SpaceStorage, Visit,
+};
+use consilience_crdt::model::{Change, Digest, Entries, EpisodeId, ReplicaId, SpaceName, Versions};
+use consilience_crdt::replica::{
+    Client, Memory, Next, Outcome, Replica, Request, Server, Storage, pull_with,
 };
 use consilience_sim::{CrashingIndex, Random};
 

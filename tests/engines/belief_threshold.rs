@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use consilience::model::Event;
-use consilience::model::codec::{Sequence, encode};
 use consilience::{Beliefs, ErrorKind, Feed, Observation, Space, Store};
+use consilience_crdt::model::Event;
+use consilience_crdt::model::codec::{Sequence, encode};
 use consilience_sim::Random;
 
 use crate::support::{cosine, pull};

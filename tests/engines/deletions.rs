@@ -5,9 +5,9 @@ mod model;
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
-use consilience::model::SpaceName;
 use consilience::storage::SpaceReplica;
 use consilience::{Observation, Space, Store};
+use consilience_crdt::model::SpaceName;
 
 use crate::store::drops::contains;
 use crate::support::pattern;

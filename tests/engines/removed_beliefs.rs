@@ -11,8 +11,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use consilience::model::EPISODES_MAX;
 use consilience::{Feed, Observation, Space, Store};
+use consilience_crdt::model::EPISODES_MAX;
 use consilience_sim::Random;
 
 use crate::support::{pull, seeds};

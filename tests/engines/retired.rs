@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consilience::erasure::{self, ALL_PATTERNS, Erasure, Review};
-use consilience::model::Change;
 use consilience::storage::{MemoryIndex, TemporaryFiles};
 use consilience::writer::{Identity, IndexSource, Writer};
 use consilience::{PatternId, SpaceName, Store};
+use consilience_crdt::model::Change;
 
 use super::tombstones::sync;
 

@@ -6,14 +6,14 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use consilience::model::codec::Compression;
-use consilience::model::{ReplicaId, SpaceName};
 use consilience::net::PeerId;
 use consilience::net::proto::wire::{ControlMessage, EarlierHello, Hello, Offer};
 use consilience::net::proto::{
     Action, ClusterKey, Connected, ConnectionId, ControlLevel, Input, Job, JobResult, Now,
     OfferReceiver, OfferUpdate, Output, Saved, Setup, SpaceState, State, TICK,
 };
+use consilience_crdt::model::codec::Compression;
+use consilience_crdt::model::{ReplicaId, SpaceName};
 
 /// The numbers of the nodes. Only the honest ones have a state machine.
 const VICTIM: u8 = 0;

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use consilience::model::codec::{digest, encode};
-use consilience::replica::Record;
 use consilience::{Observation, Store};
+use consilience_crdt::model::codec::{digest, encode};
+use consilience_crdt::replica::Record;
 use consilience_sim::sealed;
 
 use super::log_files;
@@ -147,7 +147,7 @@ fn log_of(store: &Path) -> Vec<u8> {
 fn events_in(log: &[u8]) -> Vec<u8> {
     let mut events = Vec::new();
     for body in log_files(log).unwrap().1 {
-        if let Ok(Record::Event { event, .. }) = consilience::model::codec::decode(body) {
+        if let Ok(Record::Event { event, .. }) = consilience_crdt::model::codec::decode(body) {
             events.extend(encode(&event));
         }
     }

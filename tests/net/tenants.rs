@@ -1,9 +1,9 @@
 //! Nodes with many spaces: what idle ones cost, and what happens at the limit.
 
-use consilience::model::{Actor, Dot, Entry, Event, Hash4};
 use consilience::spaces::STORED_SPACES_MAX;
 use consilience::writer::SpaceReplica;
 use consilience::{ConnectionSettings, Host, PlacementState, Space};
+use consilience_crdt::model::{Actor, Dot, Entry, Event, Hash4};
 
 use super::*;
 

@@ -1,8 +1,8 @@
 //! Measures the bytes and round trips of a pull, and checks them against a budget and a golden
 //! table.
 
-use consilience::model::Change;
-use consilience::replica::{Memory, Outcome, Replica};
+use consilience_crdt::model::Change;
+use consilience_crdt::replica::{Memory, Outcome, Replica};
 use consilience_sim::Random;
 
 use crate::support::{Cost, Link, assert_golden, copy, episodes, observe, pattern, replica};

@@ -1,6 +1,6 @@
 //! For each convergence rule, a short history that fails when the rule is disabled.
 
-use consilience::replica::{Rule, without};
+use consilience_crdt::replica::{Rule, without};
 use consilience_sim::Keep::{Batches, Nothing};
 use consilience_sim::Step::{
     self, CloneNode, Crash, Gossip, Lose, Merge, Observe, Pull, Remove, Resume, Retract, Suspend,

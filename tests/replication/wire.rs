@@ -2,15 +2,15 @@
 
 use std::fmt::Write;
 
-use consilience::model::codec::{
+use consilience_crdt::model::codec::{
     Assembler, EVENT_VERSIONS, FRAME_MAX, HEADER, Malformed, decode, encode, frames,
 };
-use consilience::model::merkle::Prefix;
-use consilience::model::{
+use consilience_crdt::model::merkle::Prefix;
+use consilience_crdt::model::{
     Actor, Change, Content, Digest, Dot, Embedding, Entries, Event, Hash4, Key, NewDescription,
     PatternId, Ratio,
 };
-use consilience::replica::{
+use consilience_crdt::replica::{
     Abridgement, BatchOutcome, EventHashes, Listing, Piece, Request, Response, State, VersionRow,
 };
 use consilience_sim::Random;

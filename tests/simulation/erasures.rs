@@ -1,6 +1,6 @@
 //! Simulates erasures in random histories: see `tests/sim/erasure.rs`.
 
-use consilience::replica::{Rule, without};
+use consilience_crdt::replica::{Rule, without};
 use consilience_sim::erasure;
 
 use super::run_all;

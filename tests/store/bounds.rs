@@ -9,11 +9,11 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use consilience::ErrorReason;
-use consilience::model::{
+use consilience::writer::{SpaceReplica, Writer};
+use consilience_crdt::model::{
     Change, Digest, EpisodeId, NewDescription, SpaceName, Text, Versions, without_opinion,
 };
-use consilience::replica::{Client, Memory, Next, Replica, Request, Response, Server};
-use consilience::writer::{SpaceReplica, Writer};
+use consilience_crdt::replica::{Client, Memory, Next, Replica, Request, Response, Server};
 use consilience_sim::Random;
 
 use self::disk::{FILE, SmallDisk};

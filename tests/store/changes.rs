@@ -7,8 +7,8 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use consilience::model::EpisodeId;
 use consilience::{Change, ErrorKind, Observation, Space, Store};
+use consilience_crdt::model::EpisodeId;
 
 use super::rain;
 use crate::support::pull;

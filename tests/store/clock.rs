@@ -1,10 +1,10 @@
 //! A clock that is far ahead for a moment deletes no erasure request.
 
 use consilience::erasure::{self, Erasure, ErasureIo, RETENTION_SECS, Review};
-use consilience::model::{Change, Key, SpaceName};
-use consilience::replica::{self, AnyReplica};
 use consilience::storage::{MemoryIndex, TemporaryFiles};
 use consilience::writer::{Error, Writer};
+use consilience_crdt::model::{Change, Key, SpaceName};
+use consilience_crdt::replica::{self, AnyReplica};
 
 use crate::support;
 

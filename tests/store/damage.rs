@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use consilience::model::SpaceName;
 use consilience::{ErrorKind, Observation, Space, Store};
+use consilience_crdt::model::SpaceName;
 
 use super::{dump, ids, load, rain};
 

@@ -9,9 +9,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
-use consilience::model::SpaceName;
 use consilience::writer::{ReplicaCheck, SpaceVersions, Writer};
 use consilience::{Error, ErrorKind, ErrorReason, Observation, Store};
+use consilience_crdt::model::SpaceName;
 
 type Done<T> = Box<dyn FnOnce(Result<T, Error>) + Send>;
 

@@ -3,8 +3,8 @@
 use std::fs;
 use std::io::BufReader;
 
-use consilience::model::SpaceName;
 use consilience::{ErrorKind, Observation, Store};
+use consilience_crdt::model::SpaceName;
 use consilience_sim::Random;
 
 use super::{dump, load, rain};

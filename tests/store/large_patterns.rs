@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{io, thread};
 
-use consilience::model::{Change, EpisodeId, SpaceName};
 use consilience::storage::{Batch, Index, MemoryIndex, TemporaryFiles, Visit, is_block};
 use consilience::writer::Writer;
 use consilience::{Observation, Store};
+use consilience_crdt::model::{Change, EpisodeId, SpaceName};
 use consilience_sim::{CrashingIndex, Random};
 
 use crate::support::{self, pattern, seeds, size};

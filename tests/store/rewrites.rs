@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use std::{fs, io, thread};
 
-use consilience::model::SpaceName;
-use consilience::replica::{Client, Server};
 use consilience::storage::{Batch, Index, MemoryIndex, TemporaryFiles, Visit};
 use consilience::writer::SpaceReplica;
 use consilience::{Observation, Space, Store};
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::replica::{Client, Server};
 
 use super::drops::contains;
 use crate::support::{self, ask, observe};

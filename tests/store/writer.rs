@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use consilience::model::{self, EpisodeId, PatternId, SpaceName};
-use consilience::replica::Storage;
 use consilience::storage::{MemoryIndex, TemporaryFiles};
 use consilience::writer::{SpaceReplica, Writer};
 use consilience::{ErrorKind, ErrorReason};
+use consilience_crdt::model::{self, EpisodeId, PatternId, SpaceName};
+use consilience_crdt::replica::Storage;
 use consilience_sim::{CrashingIndex, Random};
 
 use crate::support::{self, random_change, seeds};

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 
+use consilience_crdt::model::{Pattern, PatternId, Snapshot};
+
 use super::filter::BeliefFilter;
 use super::groups::Groups;
 use super::summary::BeliefSummaries;
-use crate::model::{Pattern, PatternId, Snapshot};
 use crate::tombstone::{Threshold, Tombstones};
 
 /// A belief: a group of patterns with similar embeddings, from any node. Returned by

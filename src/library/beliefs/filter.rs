@@ -8,8 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use consilience_crdt::model::{EpisodeId, Part, Pattern, PatternId, Snapshot};
+
 use super::groups::Groups;
-use crate::model::{EpisodeId, Part, Pattern, PatternId, Snapshot};
 use crate::tombstone::{
     BY_MEANING, Erased, Overrides, Related, TombstoneIndex, Tombstones, Verdict,
 };

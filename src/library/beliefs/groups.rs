@@ -11,8 +11,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use consilience_crdt::model::{Part, PatternId};
+
 use super::matrix::EmbeddingMatrix;
-use crate::model::{Part, PatternId};
 use crate::similarity::{Neighbor, quantize};
 use crate::tombstone::Threshold;
 

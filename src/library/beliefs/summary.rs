@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
+use consilience_crdt::model::{EpisodeId, Part, Pattern, PatternId, Quote};
 use itertools::{Either, Itertools};
 
-use crate::model::{EpisodeId, Part, Pattern, PatternId, Quote};
 use crate::tombstone::Threshold;
 
 /// The most episodes in the pattern of a summary.

@@ -3,8 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use consilience_crdt::model::{Pattern, PatternId};
+
 use super::groups::by_evidence;
-use crate::model::{Pattern, PatternId};
 use crate::similarity::{quantize, similarity};
 use crate::store::Inspector;
 use crate::writer::Result;

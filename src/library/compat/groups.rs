@@ -7,8 +7,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use consilience_crdt::model::{Pattern, PatternId, Summary};
+
 use crate::beliefs::EmbeddingMatrix;
-use crate::model::{Pattern, PatternId, Summary};
 use crate::similarity::quantize;
 use crate::store::Inspector;
 use crate::writer::{Error, ErrorKind, Result};

@@ -1,7 +1,8 @@
 //! Deprecated types.
 
+use consilience_crdt::model::Metadata;
+
 use super::groups::PatternGroup;
-use crate::model::Metadata;
 
 /// The argument of `Space::find`. Empty fields are ignored.
 #[doc(hidden)]

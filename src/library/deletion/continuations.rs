@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::{Part, PatternId, SpaceName};
+use consilience_crdt::model::{Part, PatternId, SpaceName};
+
 use crate::tombstone::space_of;
 use crate::writer::{Result, Writer};
 

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
+use consilience_crdt::model::{Growth, Pattern, PatternId, SpaceName};
+use consilience_crdt::replica::State;
+
 use super::retractor::{Retractor, check_retracted};
-use crate::model::{Growth, Pattern, PatternId, SpaceName};
-use crate::replica::State;
 use crate::search::SearchHit;
 use crate::tombstone::Erased;
 use crate::writer::{DumpChanges, DumpEnd, Page, PastChange, ReadMode, Result};

@@ -18,10 +18,11 @@ use std::time::{Duration, SystemTime};
 use self::deletions::{Deletions, must_disappear};
 use self::sentinels::Sentinels;
 pub use self::space_erasure::{EngineWrites, SpaceErasure};
+use consilience_crdt::model::{Content, EpisodeId, Pattern, SpaceName};
+use consilience_crdt::replica::State;
+
 use self::space_erasure::{Plan, RecordsVersion};
-use crate::model::{Content, EpisodeId, Pattern, SpaceName};
 use crate::platform::environment;
-use crate::replica::State;
 use crate::search::Search;
 use crate::tombstone::{Erased, space_of};
 use crate::writer::{Error, ErrorKind, ReadMode, Result, Writer, lock};

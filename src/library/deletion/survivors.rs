@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use consilience_crdt::model::{Change, Pattern, PatternId, Snapshot, SpaceName};
+
 use super::retractor::Retractor;
-use crate::model::{Change, Pattern, PatternId, Snapshot, SpaceName};
 use crate::search::{Search, Selection};
 use crate::tombstone::{BY_MEANING, Related, TombstoneIndex, Tombstones, holds_digests, space_of};
 use crate::writer::{Changes, Cursor, Result, Writer, lock, random};

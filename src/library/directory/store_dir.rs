@@ -19,10 +19,10 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use consilience_crdt::model::ReplicaId;
+use consilience_crdt::model::codec::digest;
 use serde::{Deserialize, Serialize};
 
-use crate::model::ReplicaId;
-use crate::model::codec::digest;
 use crate::platform::{self, FileInfo, Lock, LockFile, Visibility, boot_id, environment};
 use crate::storage::{
     DROPS_FORMAT, Files, FormatScan, LogDirectory, check_log_directory, has_write_before_format,
@@ -811,8 +811,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let files = LogDirectory::open(&directory.path().join("log")).unwrap();
         let mut log = Log::open(std::sync::Arc::new(files)).unwrap();
-        log.append(0, false, &crate::model::codec::encode(&"LaterRecord"))
-            .unwrap();
+        log.append(
+            0,
+            false,
+            &consilience_crdt::model::codec::encode(&"LaterRecord"),
+        )
+        .unwrap();
         log.end_write();
         log.sync().unwrap();
 

@@ -20,14 +20,14 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use consilience_crdt::model::{Change, EpisodeId, Invalid, PatternId, SpaceName};
+use consilience_crdt::replica;
+use consilience_crdt::replica::{Replica, Storage};
+
 use super::request::{DAY_SECS, Erasure, ErasureIo, ID_PREFIX, RETENTION_SECS};
 use super::stored::{
     self, Episodes, Held, cite, decode, fields, plan_additions, read_held, values,
 };
-use crate::model::{Change, EpisodeId, Invalid, PatternId, SpaceName};
-use crate::replica;
-use crate::replica::Replica;
-use crate::replica::Storage;
 
 /// The prefix that the ids of notices and archives have in common.
 const COMMON_PREFIX: &str = "eras";

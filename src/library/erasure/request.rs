@@ -2,12 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use consilience_crdt::model::codec::{digest, encode};
+use consilience_crdt::model::{Change, Digest, Dot, Invalid, Key, PatternId, SpaceName, Versions};
+use consilience_crdt::replica::{ALL_PATTERNS, AnyReplica, Result};
 use serde::{Deserialize, Serialize};
-
-use crate::model::codec::{digest, encode};
-use crate::model::{Change, Digest, Dot, Invalid, Key, PatternId, SpaceName, Versions};
-use crate::replica::AnyReplica;
-use crate::replica::{ALL_PATTERNS, Result};
 
 /// How long a request is in force: 90 days. A node that is offline for longer is dropped from the
 /// roster anyway.

@@ -17,19 +17,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use consilience_crdt::model::codec::{digest, encode};
+use consilience_crdt::model::{Change, Digest, Key, PatternId, SpaceName};
+use consilience_crdt::replica;
+use consilience_crdt::replica::{ALL_PATTERNS, AnyReplica, Position, Rule};
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use super::request::{Erasure, ErasureIo, RETENTION_SECS, WHOLE_SPACE};
 use super::stored::{Episodes, Held, cite, read_held, space, values, write};
 use super::whole;
-use crate::model::codec::{digest, encode};
-use crate::model::{Change, Digest, Key, PatternId, SpaceName};
-use crate::replica;
-use crate::replica::ALL_PATTERNS;
-use crate::replica::AnyReplica;
-use crate::replica::Position;
-use crate::replica::Rule;
 
 /// Prefix of the mark that holds the stamp of a completed request.
 const STAMP: &str = "stamp-";

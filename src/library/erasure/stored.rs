@@ -9,10 +9,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use consilience_crdt::model::codec::digest;
+use consilience_crdt::model::{Actor, Change, Dot, EpisodeId, Invalid, Key, PatternId, SpaceName};
+use consilience_crdt::replica::AnyReplica;
+
 use super::request::{Erasure, ErasureIo, ID_PREFIX};
-use crate::model::codec::digest;
-use crate::model::{Actor, Change, Dot, EpisodeId, Invalid, Key, PatternId, SpaceName};
-use crate::replica::AnyReplica;
 
 /// Prefixes of the fields that hold a request's pattern keys and removal events.
 const KEY: &str = "key-";

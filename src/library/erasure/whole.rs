@@ -10,10 +10,11 @@
 //! A node therefore confirms the request only if it has the same events as the requesting node, and
 //! the space is **vacant**: without patterns and tombstones. Earlier versions never confirm.
 
+use consilience_crdt::model::{Change, SpaceName};
+use consilience_crdt::replica::AnyReplica;
+
 use super::request::{Erasure, ErasureIo};
 use super::stored::{read_patterns, write};
-use crate::model::{Change, SpaceName};
-use crate::replica::AnyReplica;
 use crate::tombstone::{is_sentinel, space_of};
 
 /// The number of patterns per write when a space is emptied. Other writers wait for each.

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
+use consilience_crdt::model::{Actor, Digest, Hash4, SpaceName, Versions};
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
@@ -26,7 +27,6 @@ use super::sealed::{Key, Opener, Sealer, Unreadable};
 use crate::directory::Incarnation;
 use crate::erasure::Erasure;
 use crate::keys::KeyId;
-use crate::model::{Actor, Digest, Hash4, SpaceName, Versions};
 use crate::platform::{self, Visibility};
 use crate::process::Incarnations;
 use crate::spaces::SPACES_MAX;
@@ -635,8 +635,9 @@ impl<W: Write> Write for Guarded<W> {
 
 #[cfg(test)]
 mod tests {
+    use consilience_crdt::model::{Dot, PatternId};
+
     use super::*;
-    use crate::model::{Dot, PatternId};
 
     /// The fields that other versions read and write.
     #[derive(Serialize, Deserialize)]

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::SpaceName;
+use consilience_crdt::model::SpaceName;
+
 use crate::store::Versions;
 
 /// The outcome of one exchange.

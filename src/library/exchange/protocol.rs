@@ -20,12 +20,12 @@ use std::iter::repeat;
 use std::sync::Arc;
 use std::time::Duration;
 
+use consilience_crdt::model::codec::{digest, encode, unique_dot};
+use consilience_crdt::model::{Actor, Digest, Dot, Hash4, PatternId, SpaceName, Versions};
+use consilience_crdt::replica::{BatchOutcome, VersionRow};
 use serde::{Deserialize, Serialize};
 
 use crate::erasure::{Erasure, Progress};
-use crate::model::codec::{digest, encode, unique_dot};
-use crate::model::{Actor, Digest, Dot, Hash4, PatternId, SpaceName, Versions};
-use crate::replica::{BatchOutcome, VersionRow};
 
 /// A snapshot replaces a space's other files once their total size exceeds both this many bytes and
 /// half of the last snapshot.

@@ -2,12 +2,13 @@
 
 use std::io::{self, Read};
 
+use consilience_crdt::model::Versions;
+use consilience_crdt::replica::{self, BatchOutcome, VersionRow};
+
 use super::folder::{FileInfo, Folder, Name, Scan, SharedFile};
 use super::outcome::Exchanged;
 use super::protocol::{Erasures, ExchangeIo, Header, Kind, exchange};
-use crate::model::Versions;
 use crate::process::Call;
-use crate::replica::{self, BatchOutcome, VersionRow};
 use crate::store::{self, Space, Store};
 use crate::writer::{Error, ErrorKind, Result};
 

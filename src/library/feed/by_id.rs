@@ -7,13 +7,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::legacy::parse_event_marker;
-use super::run::{BATCH_SIZE, Run};
-use crate::model::codec::{digest, encode};
-use crate::model::{
+use consilience_crdt::model::codec::{digest, encode};
+use consilience_crdt::model::{
     self, Change, EPISODES_MAX, Embedding, EpisodeId, Label, NewDescription, Pattern, PatternId,
     drop_excess_episodes, large_episodes, without_opinion,
 };
+
+use super::legacy::parse_event_marker;
+use super::run::{BATCH_SIZE, Run};
 use crate::store::{Observation, Space, timestamped};
 use crate::tombstone::{Admission, EpisodeTimes, Related};
 use crate::writer::{ErrorKind, Result};

@@ -13,15 +13,16 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use consilience_crdt::model::codec::{digest, encode};
+use consilience_crdt::model::{
+    self, Change, Digest, NewDescription, Opinion, Part, Pattern, PatternId, Quote, ReplicaId,
+    Snapshot,
+};
+
 use super::matches::Matches;
 use super::run::{BATCH_SIZE, Report, Run};
 use super::series::Series;
 use crate::beliefs::{BeliefFilter, Groups};
-use crate::model::codec::{digest, encode};
-use crate::model::{
-    self, Change, Digest, NewDescription, Opinion, Part, Pattern, PatternId, Quote, ReplicaId,
-    Snapshot,
-};
 use crate::platform::environment;
 use crate::similarity::Neighbor;
 use crate::store::Observation;

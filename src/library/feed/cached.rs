@@ -8,11 +8,12 @@
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
+use consilience_crdt::model::Pattern;
+
 use super::handle::Feed;
 use super::overlay::{overlay, overlay_summaries};
 use super::run::Report;
 use crate::beliefs::{BeliefSummaries, BeliefSummary, Beliefs};
-use crate::model::Pattern;
 use crate::platform::environment;
 use crate::store::{FeedCounters, Observation, Space};
 use crate::writer::{ErrorKind, ErrorReason, Result, lock, milliseconds, unless_dropped};

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use consilience_crdt::model::SpaceName;
+
 use super::erasures::ErasureFilter;
 use super::run::{Report, Run, Spaces, State};
-use crate::model::SpaceName;
 use crate::process::Call;
 use crate::store::{Observation, Space, warn_about_dropped_fields};
 use crate::tombstone::{BY_MEANING, Threshold};

@@ -1,9 +1,12 @@
 //! Migrates what the feeds of earlier versions wrote. They did not use engine actors, so their
 //! writes would otherwise count as manual.
 
+use consilience_crdt::model::{
+    Change, Dot, Embedding, EpisodeId, NewDescription, Pattern, without_opinion,
+};
+
 use super::run::{BATCH_SIZE, Spaces};
 use crate::erasure::parse_dot;
-use crate::model::{Change, Dot, Embedding, EpisodeId, NewDescription, Pattern, without_opinion};
 use crate::store::timestamped;
 use crate::tombstone::retracted;
 use crate::writer::Result;

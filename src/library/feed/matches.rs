@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use consilience_crdt::model::codec::{digest, encode};
+use consilience_crdt::model::{Digest, PatternId};
 use twox_hash::XxHash3_128;
 
-use crate::model::codec::{digest, encode};
-use crate::model::{Digest, PatternId};
 use crate::store::Observation;
 use crate::tombstone::TombstoneIndex;
 

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use consilience_crdt::model::{EpisodeId, Pattern, PatternId};
+
 use crate::beliefs::{BeliefSummaries, BeliefSummary, Beliefs, Groups};
-use crate::model::{EpisodeId, Pattern, PatternId};
 use crate::tombstone::Threshold;
 
 /// Returns the stored beliefs in order of id, with the unsaved patterns that cite new episodes.

@@ -11,8 +11,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use consilience_crdt::model::{Change, Pattern, PatternId};
+
 use super::run::Run;
-use crate::model::{Change, Pattern, PatternId};
 use crate::platform::environment;
 use crate::tombstone::{Related, Suspect, Verdict};
 use crate::writer::{ErrorKind, Result, milliseconds, random};

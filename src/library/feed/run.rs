@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use consilience_crdt::model::{Actor, Change, PatternId};
+
 use super::erasures::ErasureFilter;
 use super::matches::Matches;
 use crate::deletion::EngineWrites;
-use crate::model::{Actor, Change, PatternId};
 use crate::process::Call;
 use crate::store::{Space, timestamped};
 use crate::tombstone::TombstoneIndex;

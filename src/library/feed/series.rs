@@ -7,10 +7,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::{
+use consilience_crdt::model::{
     Embedding, EpisodeId, Label, NewDescription, Observation, Opinion, Part, Pattern, PatternId,
     ReplicaId, Snapshot, drop_excess_episodes,
 };
+
 use crate::platform::environment::{Limit, lowered};
 use crate::tombstone::TombstoneIndex;
 

@@ -1,10 +1,11 @@
 //! Applies tombstones to the results of a run that could not be stored, for example because the
 //! disk is full.
 
+use consilience_crdt::model::{self, Quote, Snapshot};
+
 use super::erasures::ErasureFilter;
 use super::handle::Feed;
 use crate::beliefs::{BeliefFilter, Groups};
-use crate::model::{self, Quote, Snapshot};
 use crate::similarity::Neighbor;
 use crate::store::Observation;
 use crate::tombstone::{Admission, Evidence, TombstoneIndex};

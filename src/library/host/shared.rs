@@ -7,10 +7,11 @@ use std::mem;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::SpaceName;
+
 use super::worker::Worker;
 use crate::beliefs::BeliefSummary;
 use crate::feed::CachedFeed;
-use crate::model::SpaceName;
 use crate::store::{ChangedSpaces, Store};
 use crate::tombstone::Threshold;
 use crate::writer::{Error, ErrorKind, Result, lock};

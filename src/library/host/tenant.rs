@@ -3,12 +3,12 @@
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
+use consilience_crdt::model::{EpisodeId, PatternId};
 use twox_hash::XxHash64;
 
 use super::shared::{Shared, TenantFeed};
 use crate::beliefs::BeliefSummary;
 use crate::feed::{CachedFeed, Feed, Report, with_suffix};
-use crate::model::{EpisodeId, PatternId};
 use crate::process::NetworkCall;
 use crate::search::Keywords;
 use crate::store::{BeliefHit, Observation, Space};

@@ -6,11 +6,11 @@ use std::mem;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
+use consilience_crdt::model::Key;
 use serde_json::{Value, json};
 
 use super::reading::Reading;
 use super::spaces::{Changes, FeedReading, SpaceChanges, SpaceReading};
-use crate::model::Key;
 use crate::platform::free_space;
 use crate::process::{Call, NetworkCall, PlacementCursor, QuickStatus};
 use crate::store::ChangedSpaces;

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use consilience_crdt::model::SpaceName;
+
 use super::connection_settings::ConnectionSettings;
 use super::error::invalid;
 use super::launcher::Launcher;
@@ -12,7 +14,6 @@ use super::proto::wire::{NAME_MAX, check_zone};
 use super::settings::{Settings, parse_addresses, parse_peer_address, parse_peer_with_port};
 use super::transport::DEFAULT_PORT;
 use crate::keys::{KeyFileUse, Keyring};
-use crate::model::SpaceName;
 use crate::process::{Capability, Joined, NetworkCall, PreparedNetwork};
 use crate::spaces::{SavedSpaces, ServerLimits};
 use crate::store::{Cluster, NodeSpaces, SpacePolicy, Ticket};
@@ -515,10 +516,10 @@ impl Cluster<'_> {
 mod tests {
     use std::time::{Duration, SystemTime};
 
+    use consilience_crdt::model::codec::{encode, read};
     use serde::{Deserialize, Serialize};
 
     use super::*;
-    use crate::model::codec::{encode, read};
     use crate::process::{PeerState, PeerStatus, Traffic};
     use crate::store::Store;
 

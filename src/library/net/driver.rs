@@ -10,6 +10,8 @@ use std::sync::mpsc::{SyncSender, TrySendError};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
+use consilience_crdt::model::ReplicaId;
+use consilience_crdt::model::codec::encode_fields;
 use libp2p::Multiaddr;
 use serde::Serialize;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -29,8 +31,6 @@ use super::settings::{Settings, parse_addresses};
 use super::transport::{
     DEFAULT_PORT, Ports, Separation, Transport, available, unsupported_address,
 };
-use crate::model::ReplicaId;
-use crate::model::codec::encode_fields;
 use crate::process::Local;
 use crate::spaces::ServerLimits;
 use crate::writer::{JournalCursor, Own, Result, Writer};

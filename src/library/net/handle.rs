@@ -9,6 +9,8 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::model::codec::encode;
 use libp2p::PeerId;
 use tokio::runtime;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -21,8 +23,6 @@ use super::request::{Query, Reply, Request};
 use super::resolver;
 use super::settings::{Settings, parse_address, parse_addresses};
 use crate::erasure::{self, Erasure};
-use crate::model::SpaceName;
-use crate::model::codec::encode;
 use crate::process::{Local, Network, NetworkCall, decode};
 use crate::writer::{Error, ErrorKind, Result, Writer, lock};
 

@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
+use consilience_crdt::model::{PatternId, SpaceName};
 use libp2p::PeerId;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::member_list::{self, Reader};
 use super::proto::{Job, JobResult};
 use crate::erasure;
-use crate::model::{PatternId, SpaceName};
 use crate::writer::{Result, SpaceReplica, Writer, lock};
 
 pub struct Jobs {

@@ -4,11 +4,12 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::Duration;
 
+use consilience_crdt::model::SpaceName;
+
 use super::error::cannot_start;
 use super::handle::Handle;
 use super::persist::Files;
 use super::settings::Settings;
-use crate::model::SpaceName;
 use crate::process::{Local, PreparedNetwork};
 use crate::spaces::Channel;
 use crate::writer::{Error, ErrorReason, Result, lock};

@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 use std::{io, mem};
 
+use consilience_crdt::model::{Change, Digest, Entries, EpisodeId, Key, PatternId};
+use consilience_crdt::replica::{self, Replica, Storage};
 use libp2p::PeerId;
 
 use super::proto::{MEMBERS_MAX, MemberList};
-use crate::model::{Change, Digest, Entries, EpisodeId, Key, PatternId};
 use crate::process::Decision;
-use crate::replica::{self, Replica, Storage};
 
 /// The most patterns that one job reads. A hostile member can make them large, and other jobs wait
 /// for the writer thread.
@@ -132,9 +132,10 @@ fn decision(entries: &Entries) -> Option<Decision> {
 
 #[cfg(test)]
 mod tests {
+    use consilience_crdt::model::ReplicaId;
+    use consilience_crdt::replica::Memory;
+
     use super::*;
-    use crate::model::ReplicaId;
-    use crate::replica::Memory;
 
     const ADMITTED: Option<Decision> = Some(Decision::Admitted);
     const REVOKED: Option<Decision> = Some(Decision::Revoked);

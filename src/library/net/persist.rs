@@ -290,10 +290,10 @@ mod tests {
     use std::fs;
     use std::time::SystemTime;
 
+    use consilience_crdt::model::ReplicaId;
     use libp2p::PeerId;
 
     use super::*;
-    use crate::model::ReplicaId;
     use crate::net::proto::{ClusterKey, SavedPeer};
     use crate::process::{Admission, Decision};
     use crate::writer::ErrorKind;

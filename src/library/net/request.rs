@@ -2,10 +2,10 @@
 
 use std::sync::mpsc::SyncSender;
 
+use consilience_crdt::model::SpaceName;
 use libp2p::{Multiaddr, PeerId};
 
 use super::proto::Command;
-use crate::model::SpaceName;
 use crate::process::PlacementCursor;
 use crate::writer::Result;
 

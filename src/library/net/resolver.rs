@@ -8,6 +8,7 @@ use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
+use consilience_crdt::model::codec::decode;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 use tokio::sync::mpsc::WeakUnboundedSender;
@@ -15,7 +16,6 @@ use tokio::sync::mpsc::WeakUnboundedSender;
 use super::proto::Command;
 use super::proto::links::address::{peer_of, tcp};
 use super::request::{Query, Reply, Request};
-use crate::model::codec::decode;
 
 /// The pause between two lookups of a name. A container's name appears when the container starts,
 /// and the system's resolver does not report a time to live.

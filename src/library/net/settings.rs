@@ -2,13 +2,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use consilience_crdt::model::SpaceName;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 
 use super::error::invalid;
 use super::proto::links::address::{is_dialable, tcp};
 use super::resolver::Host;
-use crate::model::SpaceName;
 use crate::spaces::ServerLimits;
 use crate::writer::Result;
 

@@ -14,6 +14,8 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::thread;
 use std::time::Duration;
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::replica::{Client, Outcome, Replica, Storage, pull_with};
 use serde::de::DeserializeOwned;
 
 use super::backend::{Backend, Migrate};
@@ -24,9 +26,7 @@ use super::lock_holder;
 use super::remote::Remote;
 use super::remote::older::{self, Caller, Capability};
 use crate::directory::{no_store, with_format_warning};
-use crate::model::SpaceName;
 use crate::platform::Stream;
-use crate::replica::{Client, Outcome, Replica, Storage, pull_with};
 use crate::storage::SledIndex;
 use crate::writer::{Erasure, Error, ErrorKind, ReadMode, Result, lock};
 

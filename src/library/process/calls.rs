@@ -11,6 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use consilience_crdt::model::codec::{encode, encode_fields};
+use consilience_crdt::model::{
+    Change, Digest, Dot, EpisodeId, Hash4, Key, Metadata, Pattern, PatternId, ReplicaId, SpaceName,
+    Text, Versions,
+};
+use consilience_crdt::replica::{
+    BatchOutcome, Client, Next, Position, Response, State, VersionRow,
+};
 use serde::de::DeserializeOwned;
 
 use super::local::{Local, Opener};
@@ -20,12 +28,6 @@ use super::request::{LONG, SHORT, call_enum, decode};
 use super::status::{Incarnations, QuickStatus, Status};
 use crate::deletion::{EngineWrites, Shows, SpaceErasure, continuations};
 use crate::erasure::{self, Erasure, Progress, Review};
-use crate::model::codec::{encode, encode_fields};
-use crate::model::{
-    Change, Digest, Dot, EpisodeId, Hash4, Key, Metadata, Pattern, PatternId, ReplicaId, SpaceName,
-    Text, Versions,
-};
-use crate::replica::{BatchOutcome, Client, Next, Position, Response, State, VersionRow};
 use crate::search::{SearchHit, Selection};
 use crate::writer::{
     Changes, Cursor, Damage, DumpChanges, DumpEnd, DumpStart, Latencies, Page, PastChange,

@@ -17,6 +17,8 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::codec::encode;
+use consilience_crdt::replica::Client;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -25,9 +27,7 @@ use super::calls::{Call, Reply, dispatch};
 use super::local::{Local, Opener};
 use super::request::{SHORT, decode};
 use super::response::Response;
-use crate::model::codec::encode;
 use crate::platform::{self, FileInfo, Listener, Stream, environment};
-use crate::replica::Client;
 use crate::writer::{Error, ErrorKind, ErrorReason, ReadMode, Result, lock};
 
 pub const SOCKET: &str = "control.sock";

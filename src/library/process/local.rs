@@ -10,13 +10,14 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
+use consilience_crdt::model::{Change, ReplicaId, SpaceName};
+
 use super::network::{Network, NetworkCall, no_network};
 use super::request::{Effect, decode};
 use super::status::{Incarnations, QuickStatus, SpaceStatus, Status};
 use crate::deletion::{Eraser, RecentTombstones, Retractor, record_survivors};
 use crate::directory::{StoreDir, read_only, replace_file};
 use crate::keys::{FamilyKey, Keyring, Membership, NETWORK_KEY, SharedKey};
-use crate::model::{Change, ReplicaId, SpaceName};
 use crate::search::Search;
 use crate::storage::{Files, LogDirectory, MemoryIndex, TemporaryFiles};
 use crate::writer::{Erasure, Error, ErrorKind, Identity, IndexSource, Own, Result, Writer, lock};
@@ -465,13 +466,17 @@ impl Local {
         let prepared = lock(&self.prepared_network).clone();
         let problem = || Some(prepared.as_ref()?.check(self).err()?.to_string());
         match &call {
-            NetworkCall::SettingsProblem => return Ok(crate::model::codec::encode(&problem())),
+            NetworkCall::SettingsProblem => {
+                return Ok(consilience_crdt::model::codec::encode(&problem()));
+            }
             // Reads of beliefs ask this, and must not wait while a starting network saves its keys.
             NetworkCall::AwaitsFirstSync => {
                 let is_running =
                     matches!(self.network.try_read(), Ok(network) if network.is_some());
                 if let (Some(prepared), false) = (&prepared, is_running) {
-                    return Ok(crate::model::codec::encode(&prepared.awaits_first_sync()?));
+                    return Ok(consilience_crdt::model::codec::encode(
+                        &prepared.awaits_first_sync()?,
+                    ));
                 }
             }
             NetworkCall::MergeSharedKey(key) => return self.merge_shared_key(key),
@@ -481,7 +486,7 @@ impl Local {
             {
                 self.check_writable()?;
                 self.writer.add_space_and_wait(space.clone())?;
-                return Ok(crate::model::codec::encode(&()));
+                return Ok(consilience_crdt::model::codec::encode(&()));
             }
             NetworkCall::AcceptKey(key) => {
                 // The guard keeps the network from starting, which also writes the records.
@@ -489,7 +494,7 @@ impl Local {
                 if network.is_none() {
                     self.check_writable()?;
                     Keyring::of(self.folder()).accept(&FamilyKey::ordinary(*key))?;
-                    return Ok(crate::model::codec::encode(&false));
+                    return Ok(consilience_crdt::model::codec::encode(&false));
                 }
             }
             NetworkCall::RotateKey => {
@@ -509,10 +514,10 @@ impl Local {
                 _ if call.enters_cluster() => prepared.start(self)?,
                 NetworkCall::KeepsLocal(space) => {
                     let is_local = prepared.has_peers() && !prepared.selects(&space)?;
-                    return Ok(crate::model::codec::encode(&is_local));
+                    return Ok(consilience_crdt::model::codec::encode(&is_local));
                 }
                 NetworkCall::SpaceFilter => {
-                    return Ok(crate::model::codec::encode(&prepared.spaces()));
+                    return Ok(consilience_crdt::model::codec::encode(&prepared.spaces()));
                 }
                 _ => {}
             }
@@ -540,7 +545,7 @@ impl Local {
         Keyring::of_open(Some(&store_dir)).merge(key)?;
         match self.network() {
             Some(network) => network.call(NetworkCall::MergeSharedKey(key.clone())),
-            None => Ok(crate::model::codec::encode(&())),
+            None => Ok(consilience_crdt::model::codec::encode(&())),
         }
     }
 }

@@ -14,10 +14,11 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 
 pub use self::configured::{ConfiguredPeer, ConfiguredState};
+use consilience_crdt::model::{Key, SpaceName};
+
 use super::request::Effect::{self, Control, Read};
 use super::request::{LONG, SHORT, call_enum};
 use crate::keys::SharedKey;
-use crate::model::{Key, SpaceName};
 use crate::writer::{Error, ErrorKind, Result};
 
 pub trait Network: Send + Sync {

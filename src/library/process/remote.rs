@@ -251,10 +251,10 @@ mod tests {
     use std::sync::Arc;
     use std::thread;
 
+    use consilience_crdt::model::codec::encode;
     use serde::Serialize;
 
     use super::*;
-    use crate::model::codec::encode;
     use crate::process::Local;
     use crate::process::control::ControlServer;
 

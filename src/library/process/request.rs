@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use consilience_crdt::model::codec::read;
 use serde::de::DeserializeOwned;
 
-use crate::model::codec::read;
 use crate::writer::{Error, ErrorKind, Result};
 
 /// How long to wait for a response before the lock holder counts as unresponsive.

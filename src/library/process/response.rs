@@ -6,9 +6,9 @@
 use std::error::Error as _;
 use std::io;
 
+use consilience_crdt::model::codec::{encode, encode_fields};
 use serde::{Deserialize, Serialize};
 
-use crate::model::codec::{encode, encode_fields};
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
 /// The lock holder's response: an encoded value or an error.

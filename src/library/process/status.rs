@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use consilience_crdt::model::{Digest, ReplicaId, SpaceName};
 use serde::{Deserialize, Serialize};
 
 use crate::directory::Incarnation;
-use crate::model::{Digest, ReplicaId, SpaceName};
 use crate::writer::{Result, unless_dropped};
 
 /// A summary of a store's contents and health.

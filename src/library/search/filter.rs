@@ -15,13 +15,13 @@ use std::ops::{Bound, Not, RangeBounds};
 use std::slice;
 use std::time::SystemTime;
 
+use consilience_crdt::model::{Metadata, Pattern};
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::index::fields::{Field, elements};
 use super::index::terms::terms;
-use crate::model::{Metadata, Pattern};
 use crate::writer::{Error, ErrorKind, Result};
 
 /// What each condition adds to the size of a filter, besides its field name and values.

@@ -32,6 +32,8 @@ use std::ops::Bound;
 use std::path::Path;
 use std::sync::Mutex;
 
+use consilience_crdt::model::codec::{encode, read};
+use consilience_crdt::model::{Digest, PatternId};
 use fixedbitset::FixedBitSet;
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
@@ -44,8 +46,6 @@ use self::posting_list::PostingList;
 use self::runs::{Run, Runs, Sorter};
 use super::text::words::Term;
 use super::vectors::Vectors;
-use crate::model::codec::{encode, read};
-use crate::model::{Digest, PatternId};
 use crate::storage::{
     Fingerprint, Index, MemoryIndex, Reader, SEARCH_FINGERPRINT, SortedFile, SortedWriter, Visit,
 };

@@ -15,14 +15,14 @@ mod quantized;
 
 use std::collections::{BinaryHeap, HashMap};
 
+use consilience_crdt::model::Pattern;
+use consilience_crdt::model::codec::digest;
 use fearless_simd::{Level, dispatch};
 
 use self::centers::{Centers, Split, unit};
 use self::quantized::{Query, Row};
 use super::over_fetch::over_fetch;
 use super::threads::{THREADS, from_queue};
-use crate::model::Pattern;
-use crate::model::codec::digest;
 use crate::writer::Result;
 
 /// Seeds are chosen by the best bound in each block of this many candidates, which is much faster

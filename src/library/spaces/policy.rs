@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use consilience_crdt::model::SpaceName;
 use serde::{Deserialize, Serialize};
 
 use super::limits::list_spaces;
-use crate::model::SpaceName;
 
 /// A way in which a space leaves this machine: see [`SavedSpaces::allows`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -9,6 +9,10 @@
 
 use std::io;
 
+use consilience_crdt::model::Dot;
+use consilience_crdt::model::codec::{encode, read};
+use consilience_crdt::replica::{Position, Record};
+
 use super::drops::Drops;
 use super::index::rows;
 use super::index::rows::{ACTIVE_CHECKSUM, Events, Kind, POSITION, SEALED_CHECKSUMS, events_key};
@@ -17,9 +21,6 @@ use super::log::files::Files;
 use super::log::fingerprint::{Fingerprint, RangeChecksum, sealed_checksums};
 use super::log::{Log, read_around_damage};
 use super::reader::record;
-use crate::model::Dot;
-use crate::model::codec::{encode, read};
-use crate::replica::{Position, Record};
 
 /// How an index relates to a log.
 #[derive(Clone, PartialEq, Eq, Debug)]

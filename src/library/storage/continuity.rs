@@ -11,6 +11,8 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use consilience_crdt::model::codec::read;
+use consilience_crdt::replica::{Position, Record};
 use crdts::{CmRDT, CvRDT};
 
 use super::drops::Drops;
@@ -18,8 +20,6 @@ use super::log::files::LogDirectory;
 use super::log::overlap::mixed_files;
 use super::log::{Log, RawRecord};
 use super::starts::StartRecord;
-use crate::model::codec::read;
-use crate::replica::{Position, Record};
 
 /// The name and the version vector of each live space, by number.
 pub type Spaces = BTreeMap<u16, StartRecord>;

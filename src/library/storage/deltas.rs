@@ -8,12 +8,13 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use consilience_crdt::model::codec::{read, split_value};
+use consilience_crdt::model::{Event, Key};
+use consilience_crdt::replica::{Places, Stored};
+
 use super::blocks::{PatternRows, Row};
 use super::index::rows::{self, HAS_DELTAS, Kind, damaged};
 use super::index::{Batch, Index};
-use crate::model::codec::{read, split_value};
-use crate::model::{Event, Key};
-use crate::replica::{Places, Stored};
 
 const DELTAS: &[u8] = &[Kind::Pattern as u8, 0xff, 0xff];
 

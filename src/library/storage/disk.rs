@@ -17,6 +17,9 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use consilience_crdt::model::codec::{encode, read};
+use consilience_crdt::model::{Dot, Key, SpaceName, Versions};
+use consilience_crdt::replica::Position;
 use crdts::CmRDT;
 
 use super::binding::{Binder, Binding, has_all_events, overlooks_missing_start};
@@ -39,10 +42,7 @@ use super::sharing::copy_error;
 use super::starts::{StartRecord, StartRecords};
 use super::strays::remove_earlier_files;
 use super::unmarked::lacks_first_file;
-use crate::model::codec::{encode, read};
-use crate::model::{Dot, Key, SpaceName, Versions};
 use crate::platform::environment::{self, Limit};
-use crate::replica::Position;
 
 /// The most bytes of memory that a replay stages. With less, the blocks of growing patterns are
 /// written to the index and read back many times.

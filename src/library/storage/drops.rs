@@ -15,15 +15,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use consilience_crdt::model::codec::{encode, read};
+use consilience_crdt::model::{SpaceName, Versions};
+use consilience_crdt::replica::Position;
 use serde::{Deserialize, Serialize};
 
 use super::index::rows;
 use super::index::rows::{BLOCKS, DROPS, Kind, damaged};
 use super::index::{Batch, Index};
 use super::log::{END, Log, RawRecord};
-use crate::model::codec::{encode, read};
-use crate::model::{SpaceName, Versions};
-use crate::replica::Position;
 
 /// Number of index rows deleted per batch, which bounds the memory of a drop.
 const DELETE_BATCH_ROWS: usize = 4096;

@@ -5,12 +5,13 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use consilience_crdt::model::codec::read;
+use consilience_crdt::model::{Content, SpaceName, Versions};
+use consilience_crdt::replica::Record;
+
 use super::drops::Drops;
 use super::log::Log;
 use super::log::files::{Files, LogDirectory};
-use crate::model::codec::read;
-use crate::model::{Content, SpaceName, Versions};
-use crate::replica::Record;
 
 /// The result of reading every record of a log.
 #[derive(Debug)]

@@ -32,10 +32,11 @@ use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use consilience_crdt::replica::Position;
+
 use self::files::Files;
 use super::sharing::copy_error;
 use crate::platform::is_bad_sector;
-use crate::replica::Position;
 
 /// The reserved space number of a marker, and of a drop record: see `drops.rs`.
 pub const END: u16 = u16::MAX;

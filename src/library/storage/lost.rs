@@ -5,11 +5,11 @@
 
 use std::io;
 
+use consilience_crdt::model::codec::{encode, read, split_value};
+use consilience_crdt::replica::Lost;
 use serde::Serialize;
 
 use super::index::rows::damaged;
-use crate::model::codec::{encode, read, split_value};
-use crate::replica::Lost;
 
 /// Encodes `value`, which is or contains `lost`.
 pub fn encode_with_bound(value: &impl Serialize, lost: &Lost) -> Vec<u8> {

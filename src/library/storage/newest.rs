@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::{Actor, Dot, Hash4, Versions};
+use consilience_crdt::model::{Actor, Dot, Hash4, Versions};
 
 /// The sequence number and the hash of the newest applied event of each actor in one space.
 #[derive(Default)]

@@ -8,6 +8,9 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
+use consilience_crdt::model::codec::{read, split_value};
+use consilience_crdt::model::{Content, Digest, Dot, EpisodeId, Key, PatternId, large_episodes};
+use consilience_crdt::replica::{self, Excerpt, Place, Places, Position, Record, check_content};
 use serde::Deserialize;
 use serde::de::IgnoredAny as Skipped;
 
@@ -21,9 +24,6 @@ use super::log::runs::Runs;
 use super::log::{self, RawRecord};
 use super::lost::read_bound;
 use super::sharing::lock;
-use crate::model::codec::{read, split_value};
-use crate::model::{Content, Digest, Dot, EpisodeId, Key, PatternId, large_episodes};
-use crate::replica::{self, Excerpt, Place, Places, Position, Record, check_content};
 
 /// Typical size of a record without its embeddings and texts, in bytes.
 const RECORD_OVERHEAD: usize = 512;

@@ -8,6 +8,14 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
+use consilience_crdt::model::codec::{encode, read, with_encoding};
+use consilience_crdt::model::{
+    Actor, Content, Digest, Dot, EpisodeId, Event, Hash4, Key, Size, SpaceName, Versions,
+};
+use consilience_crdt::replica::{
+    EventHashes, Excerpt, InPlace, IndexChange, Leaf, Loaded, Place, Places, Position, Record,
+    Replica, Storage, Stored,
+};
 use crdts::{CmRDT, CvRDT};
 use serde::de::DeserializeOwned;
 
@@ -18,14 +26,6 @@ use super::log::ReadAhead;
 use super::lost::{encode_with_bound, read_bound};
 use super::reader::{content, record};
 use super::sharing::lock;
-use crate::model::codec::{encode, read, with_encoding};
-use crate::model::{
-    Actor, Content, Digest, Dot, EpisodeId, Event, Hash4, Key, Size, SpaceName, Versions,
-};
-use crate::replica::{
-    EventHashes, Excerpt, InPlace, IndexChange, Leaf, Loaded, Place, Places, Position, Record,
-    Replica, Storage, Stored,
-};
 
 /// The replica of one space of a store.
 pub type SpaceReplica = Replica<SpaceStorage>;

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use consilience_crdt::model::codec::read;
+use consilience_crdt::model::{SpaceName, Versions};
+use consilience_crdt::replica::Position;
+
 use super::index::rows::damaged;
 use super::log::Log;
-use crate::model::codec::read;
-use crate::model::{SpaceName, Versions};
-use crate::replica::Position;
 
 /// The body of a start record: the name and version vector of a space. Written when the space is
 /// created and at the start of each log file.

@@ -6,12 +6,13 @@
 
 use std::io;
 
+use consilience_crdt::replica::{Position, Record};
+
 use super::binding::has_used_file;
 use super::continuity::count_predecessors;
 use super::index::Index;
 use super::index::rows::{self, POSITION};
 use super::log::Log;
-use crate::replica::{Position, Record};
 
 /// The marker with which the log has moved its start to where it is now.
 struct Release {

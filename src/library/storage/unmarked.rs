@@ -7,13 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use consilience_crdt::model::Key;
+use consilience_crdt::replica::{Position, Record};
+
 use super::blocks::Detail;
 use super::drops::Drops;
 use super::log::Log;
 use super::reader::Reader;
 use super::starts::read_start_records;
-use crate::model::Key;
-use crate::replica::{Position, Record};
 
 /// Whether the index of `reader`, which reflects the log up to `position`, needs records before the
 /// first file. Reads the whole log, unless it starts at 0.

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use consilience_crdt::model::{Pattern, PatternId, Snapshot};
+
 use super::inspector::Inspector;
 use super::snapshot::Episodes;
 use super::space::Space;
 use crate::beliefs::{BeliefCache, BeliefSummaries, BeliefSummary, Beliefs};
 use crate::deletion::Shows;
-use crate::model::{Pattern, PatternId, Snapshot};
 use crate::process::Call;
 use crate::tombstone::{Overrides, Related, Threshold, TombstoneIndex, Tombstones};
 use crate::writer::{ErrorKind, Result};

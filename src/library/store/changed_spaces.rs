@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use consilience_crdt::model::SpaceName;
+
 use super::handle::Store;
-use crate::model::SpaceName;
 use crate::tombstone::space_of;
 use crate::writer::JournalCursor;
 

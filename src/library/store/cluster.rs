@@ -11,12 +11,13 @@ pub mod ticket;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::SpaceName;
+
 use self::peer_id::PeerId;
 use self::ticket::Ticket;
 use super::handle::Store;
 use super::space::Space;
 use crate::keys::{Keyring, Membership, SharedKey, has_run_node};
-use crate::model::SpaceName;
 use crate::process::{
     Admission, Call, ConfiguredPeer, Decision, NetworkCall, PeerStatus, ReplacedPeer,
     SpacePlacement, Synced,

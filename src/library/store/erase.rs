@@ -7,12 +7,13 @@ use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::codec::key;
+use consilience_crdt::model::{Change, Digest, Dot, EpisodeId, PatternId, SpaceName};
+
 use super::handle::Store;
 use super::space::{Space, parse_ids, timestamped};
 use super::transport::Versions;
 use crate::erasure::{ALL_PATTERNS, Erasure, PATTERNS_MAX, REMOVAL_BATCH};
-use crate::model::codec::key;
-use crate::model::{Change, Digest, Dot, EpisodeId, PatternId, SpaceName};
 use crate::platform::environment;
 use crate::process::ErasedNode;
 use crate::process::{Call, NetworkCall};

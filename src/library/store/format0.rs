@@ -21,12 +21,13 @@ use std::io::{self, ErrorKind as Io};
 use std::iter;
 use std::path::{Path, PathBuf};
 
+use consilience_crdt::model::ReplicaId;
+
 use self::files::if_found;
 use self::rows::Rows;
 use super::handle::{Mode, Store};
 use crate::directory::StoreDir;
 use crate::keys::NETWORK_KEY;
-use crate::model::ReplicaId;
 use crate::platform::{self, LockFile, sync_directory};
 use crate::process::{Access, Local};
 use crate::storage::PanicGuard;

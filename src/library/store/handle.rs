@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::Duration;
 
+use consilience_crdt::model::SpaceName;
 use serde::de::DeserializeOwned;
 
 use self::cached::{FeedCounters, FirstSync, Views};
-use crate::model::SpaceName;
 use crate::process::{
     Access, Call, Capability, Claim, Effect, Local, NetworkRequest, QuickStatus, Request, Status,
     no_network,

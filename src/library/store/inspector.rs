@@ -5,12 +5,13 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use consilience_crdt::model::codec::key;
+use consilience_crdt::model::{DIMENSIONS_MAX, Key, Pattern, PatternId};
+
 use super::patterns::Partition;
 use super::space::Space;
 use crate::deletion::Shows;
 use crate::erasure::{ALL_PATTERNS, Erasure, Progress};
-use crate::model::codec::key;
-use crate::model::{DIMENSIONS_MAX, Key, Pattern, PatternId};
 use crate::process::{Call, Local};
 use crate::storage::cache_directory;
 use crate::writer::{EmbeddingMatrix, PastChange, Result};

@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use consilience_crdt::model::{SpaceName, system_time};
+
 use super::cluster::peer_id::PeerId;
 use super::format0;
 use super::handle::Store;
 use super::space::parse_ids;
-use crate::model::{SpaceName, system_time};
 use crate::process::{Call, Capability, ErasedNode, Incarnations};
 use crate::writer::{Damage, milliseconds};
 use crate::writer::{ErrorKind, ErrorReason, Result};

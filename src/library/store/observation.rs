@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use serde::{Deserialize, Serialize};
-
-use crate::model::{
+use consilience_crdt::model::{
     self, Embedding, EpisodeId, Invalid, Label, Metadata, NewDescription, PatternId, Quote, Ratio,
     Text,
 };
+use serde::{Deserialize, Serialize};
+
 use crate::platform::environment;
 use crate::writer::{Error, Result};
 use crate::writer::{Writes, milliseconds};

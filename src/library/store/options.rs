@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use consilience_crdt::model::ReplicaId;
+
 use super::format0;
 use super::handle::{Mode, Store};
 use crate::directory::with_denial;
-use crate::model::ReplicaId;
 use crate::process::{Access, Claim};
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 

@@ -4,9 +4,10 @@
 use std::panic::resume_unwind;
 use std::thread::{self, JoinHandle};
 
+use consilience_crdt::model::codec::key;
+use consilience_crdt::model::{Key, Pattern};
+
 use super::space::Space;
-use crate::model::codec::key;
-use crate::model::{Key, Pattern};
 use crate::platform::environment;
 use crate::process::Call;
 use crate::writer::{Page, Result, key_ranges};

@@ -8,12 +8,13 @@ mod beliefs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use consilience_crdt::model::{Pattern, PatternId};
+
 use self::beliefs::{Keep, beliefs_of_hits, nearest_beliefs, text_digests};
 use super::space::Space;
 use super::space::parse_ids;
 use crate::beliefs::BeliefSummary;
 use crate::deletion::Shows;
-use crate::model::{Pattern, PatternId};
 use crate::process::{Call, Local};
 use crate::search::{Filter, SearchHit, Selection, TextMatch};
 use crate::writer::{ErrorKind, Result};

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use consilience_crdt::model::PatternId;
+
 use super::space::{Space, parse_ids, timestamped};
 use super::trash::Trash;
-use crate::model::PatternId;
 use crate::tombstone::{RetiredHeader, space_of};
 use crate::writer::{ErrorKind, Result, random};
 

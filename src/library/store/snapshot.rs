@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use consilience_crdt::model::{Growth, Pattern, PatternId, Snapshot};
 use itertools::Either;
 
 use super::handle::cached::View;
 use super::patterns::Partition;
 use super::space::Space;
 use crate::deletion::Shows;
-use crate::model::{Growth, Pattern, PatternId, Snapshot};
 use crate::tombstone::{Erased, Sentinel, Tombstones, holds_digests};
 use crate::writer::{ErrorKind, Result, lock};
 

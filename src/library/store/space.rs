@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use consilience_crdt::model::{Change, Digest, EpisodeId, Invalid, Pattern, PatternId, SpaceName};
 use serde::de::DeserializeOwned;
 
 use super::handle::Store;
 use super::observation::Observation;
 use crate::deletion::Shows;
-use crate::model::{Change, Digest, EpisodeId, Invalid, Pattern, PatternId, SpaceName};
 use crate::platform::environment;
 use crate::process::{Call, Local, Request};
 use crate::tombstone::{BY_MEANING, space_of};

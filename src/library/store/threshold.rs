@@ -1,8 +1,9 @@
 //! Reading and setting the belief threshold of a space. `tombstone/threshold.rs` has its encoding.
 
+use consilience_crdt::model::PatternId;
+
 use super::inspector::Inspector;
 use super::space::timestamped;
-use crate::model::PatternId;
 use crate::tombstone::{THRESHOLD_SETTING, Threshold, space_of};
 use crate::writer::{Error, ErrorKind, Result, random};
 

@@ -7,16 +7,16 @@ use std::collections::BTreeMap;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::codec::{Sequence, digest, encode};
+use consilience_crdt::model::{self, Digest, Event, Key, ReplicaId, SpaceName};
+use consilience_crdt::replica::{BatchOutcome, Memory, Outcome, Replica, Storage, VersionRow};
 use crdts::{CmRDT, CvRDT};
 use serde::{Deserialize, Serialize};
 
 use super::observation::Observation;
 use super::space::Space;
 use crate::erasure::Erasure;
-use crate::model::codec::{Sequence, digest, encode};
-use crate::model::{self, Digest, Event, Key, ReplicaId, SpaceName};
 use crate::process::Call;
-use crate::replica::{BatchOutcome, Memory, Outcome, Replica, Storage, VersionRow};
 use crate::writer::{Error, ErrorKind, Result};
 
 /// How long loading a dump waits for the store to finish a catch-up with a peer.

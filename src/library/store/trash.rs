@@ -7,18 +7,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
+use consilience_crdt::model::codec::{encode, event_hash};
+use consilience_crdt::model::{
+    Actor, Change, Dot, EPISODES_MAX, Entries, Entry, EpisodeId, Event, Hash4, Key, Label, Pattern,
+    PatternId, Planned, Removed, Stamp, Text, drop_excess_episodes, system_time,
+};
+use consilience_crdt::replica::State;
 use itertools::Itertools;
 
 use super::observation::Observation;
 use super::space::{Space, parse_ids, timestamped};
-use crate::model::codec::{encode, event_hash};
-use crate::model::{
-    Actor, Change, Dot, EPISODES_MAX, Entries, Entry, EpisodeId, Event, Hash4, Key, Label, Pattern,
-    PatternId, Planned, Removed, Stamp, Text, drop_excess_episodes, system_time,
-};
 use crate::platform::environment;
 use crate::process::{Call, Capability};
-use crate::replica::State;
 use crate::tombstone::{
     Tombstone, TombstoneIndex, expire, has_lost_text, keeps_content, real_embedding, real_label,
 };

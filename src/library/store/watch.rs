@@ -8,9 +8,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::{Key, Pattern, PatternId};
+
 use super::space::Space;
-use crate::model::Pattern;
-use crate::model::{Key, PatternId};
 use crate::process::Call;
 use crate::writer::Changes;
 use crate::writer::{Cursor, ErrorKind, Result};

@@ -10,12 +10,13 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use super::marker::{Family, KEPT_PREFIX, Marker};
-use super::record::Tombstone;
-use crate::model::{
+use consilience_crdt::model::{
     Change, DescriptionParts, Embedding, Entries, EpisodeId, Invalid, Label, NewDescription,
     Observation, Pattern, PatternId, Planned, Ratio, Summary,
 };
+
+use super::marker::{Family, KEPT_PREFIX, Marker};
+use super::record::Tombstone;
 
 /// The most episodes per tombstone update. Even the longest ids then fit into one event. The number
 /// is a multiple of six, so that the two or three markers of a reported episode are never split.

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use consilience_crdt::model::{EpisodeId, Pattern, PatternId};
+
 use super::erased::Erased;
 use super::index::{Entry, TombstoneIndex};
 use super::marker::{id_digest, salted};
 use super::verdict::{Candidate, Cover, Judgement, Scope, Verdict, judge};
-use crate::model::{EpisodeId, Pattern, PatternId};
 
 /// The stored patterns that are [related](TombstoneIndex::related) to each tombstone, keyed by the
 /// tombstone's index. The pattern with the id of the tombstone comes first.

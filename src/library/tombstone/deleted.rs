@@ -6,11 +6,12 @@
 
 use std::collections::BTreeSet;
 
-use super::erased::Erased;
-use super::marker::{ERASED_PREFIX, Marker, Unsalted, id_digest, is_sentinel, to_episodes};
-use crate::model::{
+use consilience_crdt::model::{
     Change, Entries, EpisodeId, Invalid, Pattern, PatternId, Quote, Text, Versions,
 };
+
+use super::erased::Erased;
+use super::marker::{ERASED_PREFIX, Marker, Unsalted, id_digest, is_sentinel, to_episodes};
 
 /// The deletions and erasures of a whole space, as one small sentinel summarizes them.
 #[derive(Clone, Default)]

@@ -10,6 +10,10 @@ mod table;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use consilience_crdt::model::{
+    Change, Digest, EPISODES_MAX, EpisodeId, Invalid, Pattern, PatternId,
+};
+
 use self::table::HintTable;
 use super::content::UPDATE_SIZE;
 use super::exemptions::{Exemption, Exemptions, SharedEpisodes};
@@ -19,7 +23,6 @@ use super::marker::{
 use super::record::Tombstone;
 use super::sentinel::{Digests, Sentinel};
 use super::unmatched::Unmatched;
-use crate::model::{Change, Digest, EPISODES_MAX, EpisodeId, Invalid, Pattern, PatternId};
 use crate::platform::environment::{self, Limit};
 
 /// The most markers that a node puts into a sentinel, besides their hints. The rest is left for
@@ -348,10 +351,10 @@ fn is_among(episode: &EpisodeId, episodes: &BTreeSet<EpisodeId>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use consilience_crdt::model::{Observation, ReplicaId};
     use fastrand::Rng;
 
     use super::*;
-    use crate::model::{Observation, ReplicaId};
 
     const EPISODES: usize = 60;
 

@@ -14,6 +14,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use consilience_crdt::model::{Change, EPISODES_MAX, EpisodeId, Label, Observation, PatternId};
+
 use super::content::{add_label, cite};
 use super::coverage::{Related, Suspect};
 use super::index::TombstoneIndex;
@@ -21,7 +23,6 @@ use super::marker::{Marker, id_digest, is_marker};
 use super::tally::Tallies;
 use super::updates::markers;
 use super::verdict::{Candidate, Cover, Verdict};
-use crate::model::{Change, EPISODES_MAX, EpisodeId, Label, Observation, PatternId};
 
 /// Feeds let a tombstone grow to this many episodes and markers. The rest is left for manual
 /// changes, and for what other nodes record concurrently.

@@ -10,8 +10,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use consilience_crdt::model::{Change, Digest, EpisodeId, PatternId};
+
 use super::marker::{Marker, Unsalted, salted, to_episodes};
-use crate::model::{Change, Digest, EpisodeId, PatternId};
 
 /// The markers about exemptions, by the id of their sentinel, which is their salt.
 #[derive(Default, PartialEq)]

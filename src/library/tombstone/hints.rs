@@ -10,8 +10,8 @@
 
 use std::fmt;
 
-use crate::model::Digest;
-use crate::model::codec::{digest, with_encoding};
+use consilience_crdt::model::Digest;
+use consilience_crdt::model::codec::{digest, with_encoding};
 
 /// A hint, as a marker holds it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

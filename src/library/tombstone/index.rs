@@ -8,6 +8,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use consilience_crdt::model::{
+    self, Change, Digest, EpisodeId, Part, Pattern, PatternId, Snapshot,
+};
 use itertools::{EitherOrBoth, Itertools};
 
 use super::content::real_embedding;
@@ -17,7 +20,6 @@ use super::record::Tombstone;
 use super::sentinel::{Sentinel, holds_digests};
 use super::threshold::Threshold;
 use super::unmatched::Unmatched;
-use crate::model::{self, Change, Digest, EpisodeId, Part, Pattern, PatternId, Snapshot};
 use crate::similarity::{Neighbor, cosine_to_dot, quantize, similarity};
 
 /// An upper bound on the error that quantizing an embedding to bytes adds to a similarity.

@@ -5,9 +5,10 @@
 
 use std::fmt;
 
+use consilience_crdt::model::codec::{digest, with_encoding};
+use consilience_crdt::model::{Digest, EpisodeId, Invalid, PatternId, SpaceName};
+
 use super::hints::Hint;
-use crate::model::codec::{digest, with_encoding};
-use crate::model::{Digest, EpisodeId, Invalid, PatternId, SpaceName};
 
 /// The id of a sentinel pattern in the tombstone space. It exists if a feed for the main space
 /// matches patterns by embedding similarity: see [`Feed::by_meaning`](crate::Feed).

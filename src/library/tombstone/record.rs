@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use consilience_crdt::model::{Digest, EpisodeId, Pattern, PatternId};
+
 use super::marker::{Marker, id_digest};
 use super::threshold::Threshold;
-use crate::model::{Digest, EpisodeId, Pattern, PatternId};
 
 /// How long [`Trash::put`](crate::Trash::put) can be undone.
 const RETENTION: Duration = Duration::from_secs(90 * 24 * 3600);

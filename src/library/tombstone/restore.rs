@@ -3,15 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use consilience_crdt::model::{
+    Change, Embedding, EpisodeId, Label, NewDescription, Pattern, PatternId, drop_excess_episodes,
+    without_opinion,
+};
+
 use super::content::real_label;
 use super::coverage::{Related, Suspect};
 use super::index::{Entry, TombstoneIndex};
 use super::updates::deactivate;
 use super::verdict::Verdict;
-use crate::model::{
-    Change, Embedding, EpisodeId, Label, NewDescription, Pattern, PatternId, drop_excess_episodes,
-    without_opinion,
-};
 
 impl TombstoneIndex {
     /// Builds the changes that retract episodes that engines have re-added after a retraction.

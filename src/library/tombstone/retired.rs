@@ -8,9 +8,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use consilience_crdt::model::codec::{digest, encode};
+use consilience_crdt::model::{Change, EpisodeId, Invalid, Pattern, PatternId};
+
 use super::marker::{Marker, RETIRED_PREFIX, nonce_text, salted, to_episodes};
-use crate::model::codec::{digest, encode};
-use crate::model::{Change, EpisodeId, Invalid, Pattern, PatternId};
 
 /// The hexadecimal digits that name a bucket. With 4,096 buckets, each stays small up to millions
 /// of ids, and readers of all tombstones meet a bounded number of them.

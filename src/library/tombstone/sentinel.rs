@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use consilience_crdt::model::{Digest, EpisodeId, Pattern, PatternId};
+
 use super::hints::{Hint, prefix};
 use super::marker::{ERASED_PREFIX, Marker};
-use crate::model::{Digest, EpisodeId, Pattern, PatternId};
 
 /// Whether a pattern of a tombstone space is a sentinel of erased episodes, other than the header.
 /// Its markers are many, so they are kept in memory only as a [`Sentinel`].

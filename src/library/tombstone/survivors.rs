@@ -8,6 +8,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use consilience_crdt::model::{Change, EPISODES_MAX, EpisodeId, Part, Pattern, PatternId};
+
 use super::content::cite;
 use super::coverage::Related;
 use super::evidence::SIZE_MAX;
@@ -15,7 +17,6 @@ use super::index::TombstoneIndex;
 use super::marker::{Marker, id_digest, to_episodes};
 use super::threshold::Threshold;
 use super::updates::{citations, markers, start_round};
-use crate::model::{Change, EPISODES_MAX, EpisodeId, Part, Pattern, PatternId};
 
 /// How many continuations of a survivor are listed in advance. One of them alone could be skipped
 /// because its id is taken.

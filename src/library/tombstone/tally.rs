@@ -7,10 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use consilience_crdt::model::EpisodeId;
+
 use super::coverage::Related;
 use super::index::TombstoneIndex;
 use super::verdict::{Candidate, Cover, Judgement, Scope, judge, outweighs};
-use crate::model::EpisodeId;
 
 /// The tallies of the sets of tombstones that have been judged together. Invalid once the index is
 /// rebuilt.

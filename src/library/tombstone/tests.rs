@@ -4,13 +4,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::marker::{ERASED_PREFIX, Marker, id_digest, salted};
-use super::verdict::Candidate;
-use super::{BY_MEANING, Overrides, Related, TombstoneIndex, Verdict};
-use crate::model::{
+use consilience_crdt::model::{
     Embedding, EpisodeId, NewDescription, Observation, Pattern, PatternId, Quote, ReplicaId,
     Snapshot, Text,
 };
+
+use super::marker::{ERASED_PREFIX, Marker, id_digest, salted};
+use super::verdict::Candidate;
+use super::{BY_MEANING, Overrides, Related, TombstoneIndex, Verdict};
 
 const RAIN: [f32; 2] = [1.0, 0.0];
 const SUN: [f32; 2] = [0.0, 1.0];

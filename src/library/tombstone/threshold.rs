@@ -13,8 +13,9 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use consilience_crdt::model::{Change, EpisodeId, Pattern, PatternId, Snapshot};
+
 use super::marker::{BY_MEANING, Family, Marker, THRESHOLD_SETTING, nonce_text, to_episodes};
-use crate::model::{Change, EpisodeId, Pattern, PatternId, Snapshot};
 
 /// The minimum cosine similarity at which two patterns have the same meaning. Always within
 /// [`Threshold::RANGE`].

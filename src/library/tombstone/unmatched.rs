@@ -7,9 +7,10 @@
 
 use std::collections::BTreeSet;
 
+use consilience_crdt::model::{Digest, PatternId};
+
 use super::marker::{id_digest, salted};
 use super::record::Tombstone;
-use crate::model::{Digest, PatternId};
 
 /// The episodes that engines may not add to any pattern, because the meaning of the pattern that
 /// has lost them is unknown.

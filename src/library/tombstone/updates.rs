@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use consilience_crdt::model::{Change, Digest, EPISODES_MAX, EpisodeId, Pattern, PatternId, Text};
+
 use super::content::{
     cite, has_lost_text, keeps_content, keeps_text, observe, tombstone_observation, without_text,
 };
@@ -12,7 +14,6 @@ use super::marker::{
     Family, KEPT_PREFIX, Marker, id_digest, is_marker, nonce_text, salted, to_episodes,
 };
 use super::record::Tombstone;
-use crate::model::{Change, Digest, EPISODES_MAX, EpisodeId, Pattern, PatternId, Text};
 
 /// The number of markers for which a removal reserves capacity in the tombstone.
 const RESERVED_MARKERS: usize = 24;

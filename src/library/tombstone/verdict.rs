@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use consilience_crdt::model::{EpisodeId, Pattern, PatternId};
 use itertools::Either;
 
 use super::record::Tombstone;
-use crate::model::{EpisodeId, Pattern, PatternId};
 
 /// A tombstone that applies to a candidate, and the stored patterns that it covers.
 pub struct Cover<'a> {

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
+use consilience_crdt::model::SpaceName;
+
 use super::dump::{write_body, write_line};
 use super::lines::Trailer;
-use crate::model::SpaceName;
 use crate::process::Call;
 use crate::store::{Space, Store};
 use crate::tombstone::space_of;

@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use consilience_crdt::model::{Entries, Key, Opinion, ReplicaId, Versions};
+use consilience_crdt::replica::Stored;
+
 use super::parse::Dump;
 use super::spool::Spool;
-use crate::model::{Entries, Key, Opinion, ReplicaId, Versions};
 use crate::process::Call;
-use crate::replica::Stored;
 use crate::store::Space;
 use crate::writer::Result;
 

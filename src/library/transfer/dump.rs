@@ -7,14 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::sync::Arc;
 
+use consilience_crdt::model::codec::{entries_digest, key};
+use consilience_crdt::model::{
+    Actor, Digest, Dot, Entries, Hash4, Key, PatternId, ReplicaId, Versions,
+};
+use consilience_crdt::replica::State;
 use serde::Serialize;
 
 use super::Digests;
 use super::lines::{EventHasher, FORMATS, HashesLine, Header, PatternLine, Trailer};
-use crate::model::codec::{entries_digest, key};
-use crate::model::{Actor, Digest, Dot, Entries, Hash4, Key, PatternId, ReplicaId, Versions};
 use crate::process::Call;
-use crate::replica::State;
 use crate::store::Space;
 use crate::writer::{DumpStart, Error, ErrorKind, Result};
 

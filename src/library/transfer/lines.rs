@@ -34,16 +34,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::fmt;
 
-use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
-use serde::de::{MapAccess, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize};
-
-use crate::model::codec::{content_digest, encode};
-use crate::model::{
+use consilience_crdt::model::codec::{content_digest, encode};
+use consilience_crdt::model::{
     Actor, Content, Description, Digest, Dot, Embedding, Entries, Entry, EpisodeId, Hash4, Invalid,
     Label, Metadata, Opinion, Pattern, PatternId, Ratio, ReplicaId, Stamp, Summary, Text,
 };
-use crate::replica::State;
+use consilience_crdt::replica::State;
+use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
+use serde::de::{MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// The supported versions of the dump format. Stores in disk format 3 or later are dumped as
 /// version 3, and all others as version 1.

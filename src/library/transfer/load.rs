@@ -7,12 +7,13 @@ use std::env;
 use std::io::{self, BufRead};
 use std::sync::Arc;
 
+use consilience_crdt::model::{Key, PatternId, SpaceName, Text};
+use consilience_crdt::replica::{Memory, Position, Replica};
+
 use super::parse::{Dump, read_all};
 use super::spool::Spool;
 use super::{Digests, Loaded, count_changed};
-use crate::model::{Key, PatternId, SpaceName, Text};
 use crate::process::{Access, Call, Local};
-use crate::replica::{Memory, Position, Replica};
 use crate::storage::TemporaryFiles;
 use crate::store::{Mode, Space, Store};
 use crate::writer::Result;

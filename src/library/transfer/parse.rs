@@ -8,6 +8,12 @@ use std::io::BufRead;
 use std::mem;
 use std::sync::Arc;
 
+use consilience_crdt::model::codec::{entries_digest, key};
+use consilience_crdt::model::merkle::Tree;
+use consilience_crdt::model::{
+    Actor, Digest, Dot, Hash4, Key, Pattern, PatternId, ReplicaId, Snapshot, SpaceName, Versions,
+};
+use consilience_crdt::replica::{Memory, Position, Replica, Stored};
 use crdts::CmRDT;
 use serde_json::{Map, Value};
 
@@ -17,12 +23,6 @@ use super::lines::{
 use super::spool::Spool;
 use super::values::Values;
 use super::{Loaded, plain};
-use crate::model::codec::{entries_digest, key};
-use crate::model::merkle::Tree;
-use crate::model::{
-    Actor, Digest, Dot, Hash4, Key, Pattern, PatternId, ReplicaId, Snapshot, SpaceName, Versions,
-};
-use crate::replica::{Memory, Position, Replica, Stored};
 use crate::tombstone::space_of;
 use crate::writer::{Error, ErrorKind, Result};
 

@@ -8,6 +8,9 @@ use std::panic::resume_unwind;
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use consilience_crdt::model::codec::key;
+use consilience_crdt::model::{Change, EpisodeId, Invalid, Key, Metadata, Pattern, SpaceName};
+use consilience_crdt::replica::Position;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use unicode_normalization::UnicodeNormalization;
@@ -16,9 +19,6 @@ use super::lines::Header;
 use super::spool::Spool;
 use super::values::Values;
 use super::{Loaded, count_changed};
-use crate::model::codec::key;
-use crate::model::{Change, EpisodeId, Invalid, Key, Metadata, Pattern, SpaceName};
-use crate::replica::Position;
 use crate::store::{Observation, Space, Store};
 use crate::writer::Result;
 

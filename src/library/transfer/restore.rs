@@ -13,16 +13,19 @@ use std::collections::BTreeSet;
 use std::mem;
 use std::sync::Arc;
 
+use consilience_crdt::model::codec::{content_digest, digest, encode};
+use consilience_crdt::model::{
+    Content, DescriptionParts, Entries, Pattern, PatternId, Snapshot, SpaceName,
+};
+use consilience_crdt::replica::{Position, State};
+
 use super::Loaded;
 use super::load::pull_all;
 use super::parse::Dump;
 use super::spool::Spool;
 use crate::beliefs::BeliefCache;
 use crate::deletion::find_continuations;
-use crate::model::codec::{content_digest, digest, encode};
-use crate::model::{Content, DescriptionParts, Entries, Pattern, PatternId, Snapshot, SpaceName};
 use crate::process::Call;
-use crate::replica::{Position, State};
 use crate::store::Space;
 use crate::tombstone::{Erased, Threshold, Tombstone, retraction_updates, space_of};
 use crate::writer::{Error, ErrorKind, Result};

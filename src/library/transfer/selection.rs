@@ -13,13 +13,14 @@ use std::io::BufRead;
 use std::mem;
 use std::sync::Arc;
 
+use consilience_crdt::model::{Pattern, PatternId, SpaceName, Versions};
+use consilience_crdt::replica::Stored;
+
 use super::Loaded;
 use super::parse::{Dump, read_all};
 use super::restore::Restorable;
 use super::spool::Spool;
-use crate::model::{Pattern, PatternId, SpaceName, Versions};
 use crate::process::Call;
-use crate::replica::Stored;
 use crate::spaces::list_spaces;
 use crate::store::{self, Store};
 use crate::tombstone::{BY_MEANING, Threshold, space_of};

@@ -9,13 +9,13 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
 
+use consilience_crdt::model::codec::{content_digest, encode, read};
+use consilience_crdt::model::{Content, Digest, Pattern};
+use consilience_crdt::replica::{Archive, Place, Position, State, Stored};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::model::codec::{content_digest, encode, read};
-use crate::model::{Content, Digest, Pattern};
 use crate::platform;
-use crate::replica::{Archive, Place, Position, State, Stored};
 
 /// The buffer size in bytes. Smaller inputs never reach the disk.
 const BUFFER_BYTES: usize = 1024 * 1024;

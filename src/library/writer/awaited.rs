@@ -5,14 +5,15 @@
 //! each row of the tombstones' version vector. Earlier versions ignore it, whereas they could not
 //! read a new field in the log record of the drop.
 
+use consilience_crdt::model::{Actor, Change, EPISODES_MAX, EpisodeId, PatternId, SpaceName};
+use consilience_crdt::replica::VersionRow;
+
 use super::error::Result;
 use super::handle::Writer;
 use super::reads::ReadMode;
 use super::restrictions::awaited_space;
 use super::thread::job::OWN_COMMIT;
 use super::thread::{WriterThread, is_blank};
-use crate::model::{Actor, Change, EPISODES_MAX, EpisodeId, PatternId, SpaceName};
-use crate::replica::VersionRow;
 use crate::tombstone::space_of;
 
 /// The most rows that one drop records. A space can be dropped again while it waits.

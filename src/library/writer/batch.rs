@@ -1,10 +1,11 @@
 //! Jobs that use the replicas of several spaces, and so share one commit.
 
+use consilience_crdt::model::SpaceName;
+
 use super::error::Result;
 use super::handle::Writer;
 use super::thread::WriterThread;
 use super::thread::job::GROUP_COMMIT;
-use crate::model::SpaceName;
 use crate::storage::SpaceReplica;
 
 /// The replicas of all spaces, as a job of [`Writer::submit_batch`] sees them.

@@ -18,13 +18,13 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::{PatternId, SpaceName};
+use consilience_crdt::replica::{Position, Record, Theirs};
 use serde::{Deserialize, Serialize};
 
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Writer;
 use super::shared::{Signal, View};
-use crate::model::{PatternId, SpaceName};
-use crate::replica::{Position, Record, Theirs};
 use crate::storage::Detail;
 
 /// A batch ends after this many changed patterns, or this many bytes of the log. A watcher reads

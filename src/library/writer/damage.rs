@@ -7,6 +7,9 @@ mod index_check;
 use std::collections::BTreeMap;
 use std::io;
 
+use consilience_crdt::model::codec::key;
+use consilience_crdt::model::{Key, PatternId, SpaceName};
+use consilience_crdt::replica::Excerpt;
 use serde::{Deserialize, Serialize};
 
 use super::error::Result;
@@ -14,9 +17,6 @@ use super::handle::Writer;
 use super::reads::estimated_size;
 use super::restrictions::unless_dropped;
 use crate::erasure;
-use crate::model::codec::key;
-use crate::model::{Key, PatternId, SpaceName};
-use crate::replica::Excerpt;
 use crate::storage::{Detail, Reader, lock};
 use crate::tombstone::space_of;
 

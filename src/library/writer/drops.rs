@@ -14,12 +14,13 @@
 
 use std::collections::BTreeSet;
 
+use consilience_crdt::model::SpaceName;
+
 use super::error::{Error, ErrorKind, ErrorReason, Result};
 use super::handle::Writer;
 use super::restrictions::{SpaceSet, SpaceVersions};
 use super::thread::job::{GROUP_COMMIT, OWN_COMMIT, self_committing};
 use super::thread::{WriterThread, is_blank};
-use crate::model::SpaceName;
 use crate::storage::{DroppedSpace, lock};
 use crate::tombstone::space_of;
 

@@ -2,14 +2,15 @@
 
 use std::sync::atomic::Ordering;
 
+use consilience_crdt::model::{Change, Key, SpaceName};
+use consilience_crdt::replica::{self, AnyReplica};
+
 use super::error::{Error, Result};
 use super::handle::Writer;
 use super::restrictions::unless_dropped;
 use super::system::{milliseconds, random};
 use crate::erasure::{ALL_PATTERNS, EVENTS_MAX, Erasure, ErasureIo};
-use crate::model::{Change, Key, SpaceName};
 use crate::platform::environment;
-use crate::replica::{self, AnyReplica};
 use crate::storage::lock;
 
 impl Erasure {

@@ -5,10 +5,10 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::{fmt, io};
 
+use consilience_crdt::model::{Invalid, SpaceName};
+use consilience_crdt::replica;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Invalid, SpaceName};
-use crate::replica;
 use crate::spaces::list_spaces;
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;

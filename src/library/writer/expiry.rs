@@ -14,6 +14,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::{Key, SpaceName};
+use consilience_crdt::replica::Storage;
+
 use super::clock::Clock;
 use super::error::Result;
 use super::handle::Writer;
@@ -21,8 +24,6 @@ use super::thread::WriterThread;
 use super::thread::index_source::IndexSource;
 use super::thread::job::OWN_COMMIT;
 use crate::erasure;
-use crate::model::{Key, SpaceName};
-use crate::replica::Storage;
 use crate::tombstone::{expire, holds_digests};
 
 /// Delay before the first sweep. Most commands exit sooner, and so do not pay for one.

@@ -10,15 +10,16 @@ use std::sync::mpsc::{Sender, channel, sync_channel};
 use std::sync::{Arc, PoisonError, RwLockReadGuard, Weak};
 use std::thread::{self, JoinHandle};
 
+use consilience_crdt::model::{ReplicaId, SpaceName};
+use consilience_crdt::replica;
+
 use super::error::{Result, closed};
 use super::shared::{Commit, Identity, Shared, View};
 use super::thread::WriterThread;
 use super::thread::index_source::IndexSource;
 use super::thread::job::{GROUP_COMMIT, Job, JobKind};
 use super::thread::latencies::Latencies;
-use crate::model::{ReplicaId, SpaceName};
 use crate::platform::environment;
-use crate::replica;
 use crate::storage::{Files, Reader, SpaceReplica, lock};
 
 /// A handle to the writer thread of a store. Cheap to clone.
@@ -295,8 +296,9 @@ mod tests {
     use std::io;
     use std::sync::atomic::{AtomicBool, AtomicUsize};
 
+    use consilience_crdt::model::{Change, PatternId};
+
     use super::*;
-    use crate::model::{Change, PatternId};
     use crate::storage::{Batch, Index, MemoryIndex, Memtable, TemporaryFiles, Visit};
 
     /// An index on a disk that can fail.
@@ -344,7 +346,7 @@ mod tests {
         let open = || Writer::open(files.clone(), index_source(), identity, 0).unwrap();
         let space = SpaceName::new("default").unwrap();
         let write = |writer: &Writer, id| {
-            let episodes = [crate::model::EpisodeId::new("e").unwrap()].into();
+            let episodes = [consilience_crdt::model::EpisodeId::new("e").unwrap()].into();
             let change = Change::Cite(PatternId::new(id).unwrap(), episodes);
             assert_eq!(writer.write(&space, vec![(change, 1)]).unwrap(), 1);
         };
@@ -413,7 +415,7 @@ mod tests {
             space
         };
         let cite = |number| {
-            let episodes = [crate::model::EpisodeId::new("e").unwrap()].into();
+            let episodes = [consilience_crdt::model::EpisodeId::new("e").unwrap()].into();
             let id = PatternId::new(&format!("p{number}")).unwrap();
             (Change::Cite(id, episodes), 1)
         };

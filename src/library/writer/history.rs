@@ -11,17 +11,17 @@ use std::io;
 use std::rc::Rc;
 use std::time::SystemTime;
 
+use consilience_crdt::model::codec::{content_digest, encode, key, unique_dot};
+use consilience_crdt::model::{
+    Actor, Content, Digest, Dot, Entries, Entry, EpisodeId, Event, FieldValue, Hash4, Label,
+    Metadata, Parts, PatternId, Removed, SpaceName, Text, WrittenValue, system_time,
+};
+use consilience_crdt::replica::{Record, Storage};
 use serde::{Deserialize, Serialize};
 
 use self::authors::Authors;
 use super::error::Result;
 use super::handle::Writer;
-use crate::model::codec::{content_digest, encode, key, unique_dot};
-use crate::model::{
-    Actor, Content, Digest, Dot, Entries, Entry, EpisodeId, Event, FieldValue, Hash4, Label,
-    Metadata, Parts, PatternId, Removed, SpaceName, Text, WrittenValue, system_time,
-};
-use crate::replica::{Record, Storage};
 use crate::storage::Detail;
 use crate::storage::SpaceReplica;
 

@@ -7,13 +7,13 @@ use std::io;
 use std::panic::resume_unwind;
 use std::thread;
 
+use consilience_crdt::model::{Content, Digest, Key, PatternId, SpaceName};
+use consilience_crdt::replica::{Excerpt, Place};
 use itertools::Itertools;
 
 use super::error::Result;
 use super::handle::Writer;
 use super::reads::key_ranges;
-use crate::model::{Content, Digest, Key, PatternId, SpaceName};
-use crate::replica::{Excerpt, Place};
 use crate::storage::{Detail, Reader};
 
 /// Fewer rows take less time than starting a thread.

@@ -12,17 +12,18 @@ use std::sync::mpsc::sync_channel;
 use std::thread::sleep;
 use std::time::Duration;
 
+use consilience_crdt::model::codec::key;
+use consilience_crdt::model::{
+    Digest, Dot, EpisodeForm, EpisodeId, Hash4, Key, Pattern, PatternId, SpaceName,
+};
+use consilience_crdt::replica::{self, Excerpt, State, Storage};
+
 use super::error::{Error, ErrorKind, Result, closed};
 use super::handle::Writer;
 use super::shared::View;
 use super::thread::job::{Job, OWN_COMMIT};
 use super::thread::{Completion, WriterThread};
-use crate::model::codec::key;
-use crate::model::{
-    Digest, Dot, EpisodeForm, EpisodeId, Hash4, Key, Pattern, PatternId, SpaceName,
-};
 use crate::platform::environment::{self, Limit};
-use crate::replica::{self, Excerpt, State, Storage};
 use crate::storage::{Detail, Reader, SpaceReplica, lock};
 use crate::tombstone::holds_digests;
 

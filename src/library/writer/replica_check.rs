@@ -9,6 +9,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
+use consilience_crdt::model::{Key, SpaceName};
+use consilience_crdt::replica::VersionRow;
 use serde::{Deserialize, Serialize};
 
 use super::error::{Error, ErrorKind, Result, closed};
@@ -16,8 +18,6 @@ use super::handle::{FollowUps, Writer};
 use super::restrictions::SpaceVersions;
 use super::thread::WriterThread;
 use super::thread::job::{Job, OWN_COMMIT};
-use crate::model::{Key, SpaceName};
-use crate::replica::VersionRow;
 use crate::storage::{Detail, lock};
 use crate::tombstone::space_of;
 

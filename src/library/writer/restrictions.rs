@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::replica::VersionRow;
 use serde::{Deserialize, Serialize};
 
 use super::error::{Error, ErrorKind, ErrorReason, Result};
-use crate::model::SpaceName;
-use crate::replica::VersionRow;
 use crate::tombstone::space_of;
 
 /// The events of a space and of its tombstone space. Sent to peers.

@@ -7,13 +7,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Condvar, Mutex, RwLock};
 
 pub use self::watchers::{Signal, Watchers};
+use consilience_crdt::model::{Actor, Digest, Event, Key, ReplicaId, SpaceName, Versions};
+use consilience_crdt::replica::Position;
+
 use super::changes::journal::Journal;
 use super::error::Result;
 use super::restrictions::Restrictions;
 use super::system::random;
 use super::thread::latencies::Latencies;
-use crate::model::{Actor, Digest, Event, Key, ReplicaId, SpaceName, Versions};
-use crate::replica::Position;
 use crate::storage::{Reader, lock};
 
 /// The identity of a store.

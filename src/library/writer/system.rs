@@ -2,8 +2,9 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use consilience_crdt::model::TIME_MAX;
+
 use super::error::Result;
-use crate::model::TIME_MAX;
 use crate::platform::environment;
 
 /// Converts `time` to milliseconds since the Unix epoch, clamped to the range that dumps can

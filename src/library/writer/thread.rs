@@ -18,6 +18,9 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 use std::time::Instant;
 
+use consilience_crdt::model::codec::{encode, read};
+use consilience_crdt::model::{Author, Dot, SpaceName};
+use consilience_crdt::replica::Replica;
 use itertools::Itertools;
 
 use self::index_source::{IndexSource, fall_back_to_memory};
@@ -25,10 +28,7 @@ use super::compaction::state::Compaction;
 use super::error::{Error, ErrorKind, Result, closed};
 use super::restrictions::awaited_space;
 use super::shared::{AppliedEvents, Commit, Shared, View};
-use crate::model::codec::{encode, read};
-use crate::model::{Author, Dot, SpaceName};
 use crate::platform::{boot_id, environment};
-use crate::replica::Replica;
 use crate::storage::{Checkpoint, Disk, Files, Index, SledIndex, SpaceReplica, SpaceStorage, lock};
 use crate::tombstone;
 
@@ -524,9 +524,10 @@ mod tests {
     use std::sync::OnceLock;
     use std::sync::atomic::{AtomicBool, Ordering};
 
+    use consilience_crdt::model::{Change, EpisodeId, Key, PatternId, ReplicaId};
+    use consilience_crdt::replica::Memory;
+
     use super::*;
-    use crate::model::{Change, EpisodeId, Key, PatternId, ReplicaId};
-    use crate::replica::Memory;
     use crate::storage::{Batch, Detail, LogDirectory, MemoryIndex, Visit};
     use crate::writer::shared::Identity;
 

@@ -7,20 +7,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, OnceLock};
 
+use consilience_crdt::model::{
+    Actor, Change, ContentDigests, Dot, EpisodeId, Event, Pattern, PatternId, Planned, ReplicaId,
+    SpaceName, Stamp, Text,
+};
+use consilience_crdt::replica::{
+    self, BatchOutcome, Client, Next, Response, RestoreActors, State, VersionRow,
+};
+
 use super::error::{Error, ErrorKind, Result, closed};
 use super::handle::Writer;
 use super::shared::{Commit, Identity};
 use super::system::{milliseconds, random};
 use super::thread::job::{GROUP_COMMIT, JobKind, OWN_COMMIT};
 use super::thread::{NOTHING_WRITTEN, WriterThread};
-use crate::model::{
-    Actor, Change, ContentDigests, Dot, EpisodeId, Event, Pattern, PatternId, Planned, ReplicaId,
-    SpaceName, Stamp, Text,
-};
 use crate::platform::environment;
-use crate::replica::{
-    self, BatchOutcome, Client, Next, Response, RestoreActors, State, VersionRow,
-};
 use crate::storage::{SpaceReplica, lock};
 use crate::tombstone::{self, Retraction};
 

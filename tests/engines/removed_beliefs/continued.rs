@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use consilience::Observation;
-use consilience::model::Part;
-use consilience::model::codec::digest;
 use consilience::tombstone::Tombstone;
+use consilience_crdt::model::Part;
+use consilience_crdt::model::codec::digest;
 
 use super::{NONE, Node, rain};
 use crate::support::pull;

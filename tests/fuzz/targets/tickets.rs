@@ -1,7 +1,7 @@
 //! The fuzz target for tickets.
 
-use consilience::model::codec::digest;
 use consilience::{ErrorKind, Ticket};
+use consilience_crdt::model::codec::digest;
 use data_encoding::BASE32_NOPAD;
 
 pub const PREFIX: &str = "consilience";

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use consilience_crdt::replica::Replica;
 
-use super::super::disk::Medium;
-use super::super::oracle::{applied, lost, renamed};
-use super::super::plan::Network;
 use super::{CONVERGENCE_TIMEOUT, Cluster, Process, Result, error_text, observation};
+use crate::disk::Medium;
+use crate::oracle::{applied, lost, renamed};
+use crate::plan::Network;
 
 impl<M: Medium> Cluster<M> {
     pub(crate) fn up(&self) -> impl Iterator<Item = (usize, &Replica<M>)> {

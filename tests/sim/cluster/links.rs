@@ -10,8 +10,8 @@ use consilience_crdt::replica::{
     Applied, Client, Next, Outcome, Protocol, Replica, Request, Response,
 };
 
-use super::super::disk::Medium;
 use super::{Cluster, End, Link, Process, Result, Task, pair};
+use crate::disk::Medium;
 
 /// One in this many connections uses the earlier protocol, unless the plan controls every message.
 const EARLIER_LINKS: u64 = 4;

@@ -7,10 +7,10 @@ use consilience_crdt::model::codec::frames;
 use consilience_crdt::model::{Change, ReplicaId};
 use consilience_crdt::replica::{Error, Replica, Request, Response};
 
-use super::super::Random;
-use super::super::disk::Medium;
-use super::super::plan::Step;
 use super::{Cluster, NODES_MAX, Node, Process, Result, Task, episode, observation, pair, pattern};
+use crate::Random;
+use crate::disk::Medium;
+use crate::plan::Step;
 
 impl<M: Medium> Cluster<M> {
     pub(super) fn execute(&mut self, step: Step) -> Result<()> {

@@ -9,11 +9,11 @@ use consilience_crdt::model::codec::encode;
 use consilience_crdt::replica::{Record, Storage};
 use serde::Serialize;
 
-use super::super::cluster::pattern;
-use super::super::disk::Disk;
-use super::super::folder::Content;
 use super::node::Node;
 use super::{HOUR_SECS, History, Marker, PATTERNS, Result, SPACES, member_list, space};
+use crate::cluster::pattern;
+use crate::disk::Disk;
+use crate::folder::Content;
 
 /// The start of a marker, which is followed by four digits. Long enough not to occur by chance.
 const PREFIX: &str = "marker:";

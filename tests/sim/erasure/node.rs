@@ -6,10 +6,10 @@ use consilience::erasure::{self, ALL_PATTERNS, Cleanup, Erasure, ErasureIo, Revi
 use consilience_crdt::model::{Change, Key, PatternId, ReplicaId, SpaceName};
 use consilience_crdt::replica::{self, AnyReplica, Error, Replica, Storage};
 
-use super::super::Random;
-use super::super::disk::{Disk, Keep, Medium};
 use super::checks::markers_in_log;
 use super::{Marker, member_list};
+use crate::Random;
+use crate::disk::{Disk, Keep, Medium};
 
 type Result<T> = std::result::Result<T, Error>;
 

@@ -12,9 +12,9 @@ use consilience_crdt::replica::{
     BatchOutcome, Client, Error, Next, Outcome, Protocol, Replica, Response, Server, VersionRow,
 };
 
-use super::super::disk::Disk;
-use super::super::folder::Content;
 use super::{History, Result, member_list};
+use crate::disk::Disk;
+use crate::folder::Content;
 
 /// A pull in progress.
 pub struct Pull {

@@ -7,11 +7,11 @@ use consilience::net::member_list::Reader;
 use consilience::net::proto::links::overlay::is_small;
 use consilience::process::Decision;
 
-use super::super::Failure;
 use super::history::data_spaces;
 use super::machine::Process;
 use super::store::Space;
 use super::{FOUNDER, Simulation};
+use crate::Failure;
 
 /// A change to the stored member list is in force within this time, unless the disk fails.
 pub const DECISION_DELAY_MAX: Duration = Duration::from_secs(2);

@@ -11,13 +11,13 @@ use consilience::net::proto::{Command, Saved, Ticket};
 use consilience::process::{Admission, Decision};
 use consilience_crdt::model::{ReplicaId, SpaceName};
 
-use super::super::{Failure, Random};
 use super::calls::Promise;
 use super::driver::Exit;
 use super::machine::{Files, Machine, generate_key, generate_peer_id};
 use super::offers::OfferFaults;
 use super::store::Store;
 use super::{FOUNDER, Simulation};
+use crate::{Failure, Random};
 
 const HISTORY_LENGTH: Duration = Duration::from_secs(60);
 /// The longest pause between two steps, in milliseconds.

@@ -14,11 +14,11 @@ use consilience::writer::{Journal, SpaceVersions};
 use consilience_crdt::model::{Actor, ReplicaId, SpaceName};
 use libp2p::{Multiaddr, PeerId};
 
-use super::super::Random;
 use super::connections::Connection;
 use super::store::Store;
 use super::streams::{Link, Served, Stream};
 use super::writer::Writer;
+use crate::Random;
 
 pub const PORT: u16 = 4747;
 /// The default of [`Machine::frame_time`], which is about 8 Mbit/s.

@@ -11,13 +11,13 @@ use std::time::Duration;
 use consilience::net::proto::{Safeguard, Saved};
 use consilience_crdt::model::{ReplicaId, SpaceName};
 
-use super::super::{Failure, Totals};
 use super::checks::{CONVERGENCE_TIMEOUT, FINAL_BARRIER_TIMEOUT, POLL_INTERVAL};
 use super::machine::{Files, Machine, generate_key, generate_peer_id};
 use super::moves::{Move, Step};
 use super::offers::Newcomer;
 use super::store::Store;
 use super::{Scenario, Simulation};
+use crate::{Failure, Totals};
 
 /// The interval at which the operator and the applications act.
 const ROUND: Duration = Duration::from_millis(100);

@@ -14,7 +14,7 @@ use consilience_crdt::replica::{Memory, Replica};
 use crdts::{CmRDT, CvRDT, Dot};
 use libp2p::PeerId;
 
-use super::super::Random;
+use crate::Random;
 
 const INFALLIBLE: &str = "a replica in memory does not fail";
 

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use consilience_crdt::model::{Actor, SpaceName};
 
-use super::super::Failure;
 use super::driver::Exit;
 use super::history::data_spaces;
 use super::machine::FRAME_TIME;
 use super::store::Delta;
 use super::{FOUNDER, Scenario, Simulation};
+use crate::Failure;
 
 /// The size of an event with an embedding.
 pub const EVENT_BYTES: u64 = 3000;

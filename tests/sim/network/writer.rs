@@ -12,7 +12,6 @@ use consilience::writer::Result;
 use consilience_crdt::model::{Actor, SpaceName};
 use libp2p::PeerId;
 
-use super::super::Random;
 use super::Simulation;
 use super::checks::{DECISION_DELAY_MAX, RETRY_INTERVAL};
 use super::driver::Event;
@@ -20,6 +19,7 @@ use super::gossip::Gossip;
 use super::gossip::Source;
 use super::store::{Applied, Delta, Space};
 use super::streams::{Request, Response};
+use crate::Random;
 
 /// The longest time that a task takes, in milliseconds.
 const TASK_MS: u64 = 4;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use consilience::model::{Actor, Change, Hash4};
-use consilience::replica::{Client, Storage, VersionRow, pull_with};
 use consilience::writer::{ReplicaCheck, SpaceVersions};
 use consilience::{ErrorKind, Store};
+use consilience_crdt::model::{Actor, Change, Hash4};
+use consilience_crdt::replica::{Client, Storage, VersionRow, pull_with};
 
 use super::{begin, check, corrupt, drop_space, dump, finish, load, name, note, wait, writer_of};
 use crate::support;

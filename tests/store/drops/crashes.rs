@@ -5,12 +5,12 @@ use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use consilience::model::codec::{encode, read};
-use consilience::model::{Change, Key, Versions};
-use consilience::replica::Record;
 use consilience::storage::{Files, Index, Log, MemoryIndex, TemporaryFiles};
 use consilience::writer::Writer;
 use consilience::{Error, ErrorReason, Maintenance, Store};
+use consilience_crdt::model::codec::{encode, read};
+use consilience_crdt::model::{Change, Key, Versions};
+use consilience_crdt::replica::Record;
 use consilience_sim::{CrashingIndex, Random};
 
 use super::{add, assert_dropped, begin, corrupt, drop_space, finish, name, note, writer_of};

@@ -7,9 +7,9 @@ use std::thread;
 use std::time::Duration;
 
 use consilience::exchange::Exchanger;
-use consilience::replica::{Client, Next, Server};
 use consilience::writer::JournalCursor;
 use consilience::{Change, ErrorKind, Observation, Store, Versions};
+use consilience_crdt::replica::{Client, Next, Server};
 
 use super::{
     add, assert_dropped, assert_fenced, begin, contains, drop_space, dump, finish, load, name,
@@ -285,7 +285,7 @@ fn an_erasure_does_not_wait_for_a_dropped_space() {
         .unwrap()
         .observe(note("p", "zebra"))
         .unwrap();
-    let key = consilience::model::codec::key("s", &support::pattern("p"));
+    let key = consilience_crdt::model::codec::key("s", &support::pattern("p"));
     let erasure = consilience::writer::Erasure::new(vec![key]).unwrap();
     store.add_erasures(vec![erasure]).unwrap();
     assert!(store.erase_due().unwrap(), "the removal has not arrived");

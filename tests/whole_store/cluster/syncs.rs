@@ -2,8 +2,8 @@
 
 use consilience::Error;
 use consilience::exchange::Exchanger;
-use consilience::replica::Outcome;
 use consilience::testing::{pull, with_tombstones};
+use consilience_crdt::replica::Outcome;
 
 use super::Cluster;
 use crate::whole_store::oracle::{Promise, Promises};

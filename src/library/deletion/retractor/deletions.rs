@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use consilience_crdt::model::{Change, EpisodeId, Part, Pattern, PatternId, Quote, SpaceName};
+
 use super::sentinels::{Sentinels, changed};
 use crate::deletion::continuations::find_continuations;
-use crate::model::{Change, EpisodeId, Part, Pattern, PatternId, Quote, SpaceName};
 use crate::search::Search;
 use crate::storage::Detail;
 use crate::tombstone::{Erased, is_sentinel, space_of};

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::model::{PatternId, SpaceName};
-use crate::replica::Position;
+use consilience_crdt::model::{PatternId, SpaceName};
+use consilience_crdt::replica::Position;
+
 use crate::tombstone::{Erased, ErasedHeader, Sentinel, holds_digests};
 use crate::writer::{Changes, Cursor, Result, Writer, lock};
 

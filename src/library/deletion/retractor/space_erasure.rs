@@ -11,12 +11,12 @@
 
 use std::collections::BTreeSet;
 
+use consilience_crdt::model::{Actor, Change, Dot, EpisodeId, PatternId, SpaceName};
+use consilience_crdt::replica::Position;
 use serde::{Deserialize, Serialize};
 
 use crate::erasure::{self, ALL_PATTERNS, Erasure, REMOVAL_BATCH};
-use crate::model::{Actor, Change, Dot, EpisodeId, PatternId, SpaceName};
 use crate::platform::environment;
-use crate::replica::Position;
 use crate::tombstone::space_of;
 use crate::writer::{Result, Writer, milliseconds};
 

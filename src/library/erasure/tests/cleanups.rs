@@ -1,11 +1,12 @@
 //! When a request is due, and how much work it causes.
 
+use consilience_crdt::model::{Change, NewDescription, Text, without_opinion};
+use consilience_crdt::replica::Storage;
+
 use super::node::{Node, START, id, name};
 use crate::erasure::request::RETENTION_SECS;
 use crate::erasure::review::Cleanup::{PurgeDerived, RewriteLog};
 use crate::erasure::stored::{add, cite, read_held, read_patterns};
-use crate::model::{Change, NewDescription, Text, without_opinion};
-use crate::replica::Storage;
 use crate::tombstone::space_of;
 
 fn secret() -> Change {

@@ -1,5 +1,9 @@
 //! The requests and confirmations in the member list.
 
+use consilience_crdt::model::codec::digest;
+use consilience_crdt::model::{Actor, Digest, Dot};
+use consilience_crdt::replica::{Client, Error, pull_with};
+
 use super::node::{Node, START, id, name};
 use crate::erasure::list::{acknowledgements, share};
 use crate::erasure::request::{
@@ -7,9 +11,6 @@ use crate::erasure::request::{
 };
 use crate::erasure::stored::{add, current, read_patterns};
 use crate::erasure::whole::is_vacant;
-use crate::model::codec::digest;
-use crate::model::{Actor, Digest, Dot};
-use crate::replica::{Client, Error, pull_with};
 use crate::tombstone::{BY_MEANING, space_of};
 
 const LIST: &str = "members";

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use consilience_crdt::model::codec::key;
+use consilience_crdt::model::{Change, Dot, Key, PatternId, ReplicaId, SpaceName};
+use consilience_crdt::replica::{AnyReplica, Error, Memory, Replica, Result};
+
 use crate::erasure::request::{DAY_SECS, Erasure, ErasureIo};
 use crate::erasure::review::{Cleanup, Review};
 use crate::erasure::stored::{add, cite};
-use crate::model::codec::key;
-use crate::model::{Change, Dot, Key, PatternId, ReplicaId, SpaceName};
-use crate::replica::{AnyReplica, Error, Memory, Replica, Result};
 
 /// The first second of a day.
 pub const START: u64 = 1_000 * DAY_SECS;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use consilience_crdt::model::ReplicaId;
 use libp2p::{Multiaddr, PeerId};
 
 use super::context::Context;
@@ -20,7 +21,6 @@ use super::membership::roster::{Roster, Row};
 use super::placement::directory::Directory;
 use super::time::{Now, RosterClock};
 use super::wire::{Announcement, EVERYTHING, NodeInfo, SpaceKey, SpaceSet, node_key};
-use crate::model::ReplicaId;
 
 /// How long a node with too many partner groups stays with one subset of them.
 const PARTNER_TURN_SECONDS: u64 = 30;

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::{ReplicaId, SpaceName};
+use consilience_crdt::replica::Outcome;
 use libp2p::{Multiaddr, PeerId};
 
 use super::ids::{CallId, ConnectionId, DialId};
@@ -12,9 +14,7 @@ use super::membership::ticket::Ticket;
 use super::sync::offer::ReceivedOffer;
 use super::sync::progress::Comparison;
 use super::wire::{ControlMessage, Hello, HelloLimit};
-use crate::model::{ReplicaId, SpaceName};
 use crate::process::{Admission, Arrivals, Decision, Traffic};
-use crate::replica::Outcome;
 use crate::writer::{ReplicaCheck, Result, SpaceVersions};
 
 /// An event for [`State::handle`](super::State::handle).

@@ -3,6 +3,7 @@
 use std::mem;
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::{ReplicaId, SpaceName};
 use libp2p::{Multiaddr, PeerId};
 
 use super::cluster::Cluster;
@@ -33,7 +34,6 @@ use super::sync::offer::ReceivedOffer;
 use super::sync::spaces::Spaces;
 use super::wire::{CONTACTS_MAX, Contact, Hello, NAME_MAX, NodeInfo, node_key};
 use crate::erasure;
-use crate::model::{ReplicaId, SpaceName};
 
 /// How often partners are chosen when no placement has changed, to follow failures and recoveries.
 /// A choice visits every known node, so the interval grows with the cluster, within these bounds.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use consilience_crdt::model::SpaceName;
 use libp2p::{Multiaddr, PeerId};
 
 use super::ids::{CallId, ConnectionId, DialId};
@@ -13,7 +14,6 @@ use super::saved::Saved;
 use super::sync::offer::OfferUpdate;
 use super::sync::topics::Subscription;
 use super::wire::ControlMessage;
-use crate::model::SpaceName;
 use crate::process::{Decision, ErasedNode, Joined, Synced};
 use crate::writer::{Result, SpaceVersions};
 

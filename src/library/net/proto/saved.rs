@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
+use consilience_crdt::model::{ReplicaId, SpaceName};
 use libp2p::{Multiaddr, PeerId};
 use serde::{Deserialize, Serialize};
 
 use super::links::overlay::NodeKey;
 use super::wire::peer_id_as_text;
-use crate::model::{ReplicaId, SpaceName};
 use crate::process::{Admission, Decision};
 use crate::spaces::SavedSpaces;
 

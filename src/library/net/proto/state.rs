@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
 
+use consilience_crdt::model::{ReplicaId, SpaceName};
 use libp2p::{Multiaddr, PeerId};
 
 use self::commands::Commands;
@@ -26,7 +27,6 @@ use super::placement::replicas;
 use super::sync::barrier::Reach;
 use super::time::Now;
 use super::wire::{ControlMessage, INFO_ADDRESSES_MAX};
-use crate::model::{ReplicaId, SpaceName};
 use crate::process::{
     ConfiguredPeer, PeerStatus, PlacementChanges, PlacementCursor, ReplacedPeer, SpacePlacement,
 };

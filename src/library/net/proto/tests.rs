@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
+use consilience_crdt::model::{ReplicaId, SpaceName};
+use consilience_crdt::replica::Outcome;
 use libp2p::{Multiaddr, PeerId};
 
 use super::membership::roster::Heartbeat;
@@ -12,9 +14,7 @@ use super::{
     JobResult, Now, OfferReceiver, Output, PullResult, Pulled, Saved, Setup, SpaceState, State,
     StoredSpaces, TICK, Ticket,
 };
-use crate::model::{ReplicaId, SpaceName};
 use crate::process::{Admission, PeerState, PeerStatus, Traffic};
-use crate::replica::Outcome;
 use crate::writer::{Error, ErrorKind};
 
 const OWN_KEY: ClusterKey = ClusterKey([1; 32]);

@@ -6,16 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use consilience_crdt::model::codec::{digest, encode, encoded_length};
+use consilience_crdt::model::{ReplicaId, SpaceName};
+use consilience_crdt::replica::{Request, Response};
 use libp2p::{Multiaddr, PeerId};
 use serde::{Deserialize, Serialize};
 
 use super::links::address::is_dialable;
 use super::links::overlay::NodeKey;
 use super::membership::roster::Heartbeat;
-use crate::model::codec::{digest, encode, encoded_length};
-use crate::model::{ReplicaId, SpaceName};
 use crate::net::error::invalid;
-use crate::replica::{Request, Response};
 use crate::tombstone;
 use crate::writer::{ReplicaCheck, SpaceVersions};
 
@@ -442,8 +442,9 @@ pub(in crate::net) mod peer_id_as_text {
 
 #[cfg(test)]
 mod tests {
+    use consilience_crdt::model::codec::decode;
+
     use super::*;
-    use crate::model::codec::decode;
 
     /// Each expected encoding is written as the map and tuples that released versions produce.
     #[test]

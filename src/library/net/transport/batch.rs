@@ -12,18 +12,18 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::model::codec::{FRAME_MAX, encode};
+use consilience_crdt::replica::{Client, Next, Request, Response, Verified};
 use itertools::Itertools;
 use libp2p::PeerId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::channel::Fault;
 use super::trace::PullTrace;
-use crate::model::SpaceName;
-use crate::model::codec::{FRAME_MAX, encode};
 use crate::net::proto::wire::{BATCH_BYTES, BATCH_SPACES_MAX, response_size};
 use crate::net::proto::{PullResult, Pulled};
 use crate::process::Arrivals;
-use crate::replica::{Client, Next, Request, Response, Verified};
 use crate::writer::SpaceReplica;
 
 /// This long after the checks, pulls that have not advanced are deferred. Their version vectors are

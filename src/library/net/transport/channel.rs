@@ -7,6 +7,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::model::codec::{self, Assembler, FRAME_MAX, HEADER};
+use consilience_crdt::replica;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use itertools::Itertools;
 use libp2p::{PeerId, Stream};
@@ -20,11 +23,8 @@ use super::sync::Version;
 use super::tap::Tapped;
 use super::tap::activity::Activity;
 use super::trace::UnreportedArrivals;
-use crate::model::SpaceName;
-use crate::model::codec::{self, Assembler, FRAME_MAX, HEADER};
 use crate::net::proto::backoff::back_off;
 use crate::net::proto::{Input, Offered};
-use crate::replica;
 use crate::writer::{self, Replicas, SpaceReplica, Writer};
 
 /// The time that a peer has to send or accept a frame, or to start a response. A frame holds up to

@@ -11,6 +11,9 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
+use consilience_crdt::model::codec::Assembler;
+use consilience_crdt::model::{ReplicaId, SpaceName, Versions};
+use consilience_crdt::replica::VersionRow;
 use futures::StreamExt;
 use libp2p::core::upgrade::NegotiationError;
 use libp2p::identity::Keypair;
@@ -22,12 +25,9 @@ use tokio::sync::oneshot;
 
 use super::channel::{Fault, Shared, receive_frame, send, sleep_after_failures};
 use super::event::{Event, EventSender, Handshake, Separation, Socket};
-use crate::model::codec::Assembler;
-use crate::model::{ReplicaId, SpaceName, Versions};
 use crate::net::proto::membership::clone_detection::{Greeter, Greeting, Role};
 use crate::net::proto::wire::peer_id_as_text;
 use crate::net::proto::{Counterpart, Encounter};
-use crate::replica::VersionRow;
 use crate::writer::{Own, lock, milliseconds};
 
 pub const PROTOCOL: StreamProtocol = StreamProtocol::new("/consilience/copy/1");

@@ -1,12 +1,12 @@
 //! What background tasks report to the transport.
 
+use consilience_crdt::model::ReplicaId;
 use futures::{AsyncRead, AsyncWrite};
 use libp2p::identity::Keypair;
 use libp2p::{PeerId, Stream};
 use tokio::sync::{mpsc, oneshot};
 
 use super::sync::Version;
-use crate::model::ReplicaId;
 use crate::net::proto::{Counterpart, Encounter, Input};
 use crate::writer::Own;
 

@@ -15,6 +15,8 @@ use std::mem;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::{Dot, SpaceName, codec};
+use consilience_crdt::replica::{Applied, Error};
 use libp2p::PeerId;
 use libp2p::gossipsub::{self, IdentTopic, MessageAcceptance, MessageId, TopicHash};
 use tokio::sync::Notify;
@@ -26,11 +28,8 @@ use super::channel::Shared;
 use super::event::Event as TransportEvent;
 use super::swarm::{GOSSIP_MESSAGE_MAX as MESSAGE_MAX, Gossipsub};
 use super::sync::PROTOCOLS;
-use crate::model::codec;
-use crate::model::{Dot, SpaceName};
 use crate::net::proto::{ClusterKey, Input, PullResult, Pulled, State, Subscription, Topic};
 use crate::process::Arrivals;
-use crate::replica::{Applied, Error};
 use crate::writer::{Commit, SpaceReplica, lock};
 
 /// The bytes reserved for the encoding around the events of a message.
@@ -467,8 +466,9 @@ fn apply_payload(replica: &mut SpaceReplica, payload: Payload) -> Result<Deliver
 
 #[cfg(test)]
 mod tests {
+    use consilience_crdt::model::{Actor, Entry, EpisodeId, Event, Hash4, PatternId};
+
     use super::*;
-    use crate::model::{Actor, Entry, EpisodeId, Event, Hash4, PatternId};
 
     fn commit(counter: u64, episodes: usize) -> Commit {
         let episode = |number| EpisodeId::new(&format!("{number:0200}")).unwrap();

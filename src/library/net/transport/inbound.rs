@@ -12,6 +12,8 @@ use std::io;
 use std::mem::take;
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::replica::{Request, Response, Server};
 use futures::StreamExt;
 use libp2p::PeerId;
 use libp2p_stream::IncomingStreams;
@@ -20,10 +22,8 @@ use self::rows::{RowBudget, Rows};
 use super::channel::{Channel, Fault, Shared};
 use super::event::Event;
 use super::sync::Version;
-use crate::model::SpaceName;
 use crate::net::proto::wire::{BATCH_BYTES, BATCH_SPACES_MAX, StreamMessage, response_size};
 use crate::net::proto::{Comparison, Input, OfferReceiver, Tracker};
-use crate::replica::{Request, Response, Server};
 use crate::writer::Replicas;
 
 /// The timeout for the next request. A peer that is up to date may send none.

@@ -11,6 +11,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::replica::{Client, Next, Outcome, Request};
 use futures::future::try_join;
 use futures::{AsyncReadExt, FutureExt};
 use libp2p::PeerId;
@@ -28,14 +30,12 @@ use super::channel::{
 use super::sync::PROTOCOLS;
 use super::tap::Tapped;
 use super::tap::activity::Activity;
-use crate::model::SpaceName;
 use crate::net::proto::wire::{
     BATCH_BYTES, BATCH_SPACES_MAX, CHANGED_MAX, ControlMessage, OFFER_PAGE, StreamMessage,
     response_size,
 };
 use crate::net::proto::{Input, OfferSender, Offered, Polled, PullResult, Tracker};
 use crate::process::Arrivals;
-use crate::replica::{Client, Next, Outcome, Request};
 use crate::writer::Replicas;
 
 /// The timeout for opening a stream, because libp2p can lose one without reporting an error.

@@ -2,16 +2,16 @@
 //!
 //! A link has two sync streams, one opened by each node. The opener sends `StreamMessage`s,
 //! starting with its `Hello`, and the other node answers requests with `Response`s. Both are sent
-//! in [frames](crate::model::codec::frames). `outbound.rs` and `inbound.rs` implement the two ends.
+//! in [frames](consilience_crdt::model::codec::frames). `outbound.rs` and `inbound.rs` implement the two ends.
 
 use std::io;
 
+use consilience_crdt::model::codec::Compression;
+use consilience_crdt::replica::Protocol;
 use libp2p::StreamProtocol;
 
-use crate::model::codec::Compression;
 use crate::net::proto::ControlLevel;
 use crate::net::proto::wire::HelloLimit;
-use crate::replica::Protocol;
 use crate::writer::SpaceReplica;
 
 /// The versions of the sync protocol, newest first.
@@ -120,8 +120,11 @@ impl Version {
 
 #[cfg(test)]
 mod tests {
+    use consilience_crdt::model::codec::{
+        Assembler, FRAME_MAX, HEADER, encode, frames, frames_with,
+    };
+
     use super::*;
-    use crate::model::codec::{Assembler, FRAME_MAX, HEADER, encode, frames, frames_with};
 
     #[test]
     fn zstd_frames_round_trip_and_are_smaller_than_lz4() {

@@ -4,6 +4,8 @@ mod batches;
 
 use std::time::Duration;
 
+use consilience_crdt::model::{SpaceName, codec};
+use consilience_crdt::replica::Request;
 use futures::{AsyncReadExt, AsyncWriteExt, StreamExt};
 use libp2p::identity::Keypair;
 use libp2p::swarm::SwarmEvent;
@@ -16,13 +18,11 @@ use super::clone_handshake;
 use super::meter::Meter;
 use super::swarm::{self, Behaviour, BehaviourEvent};
 use super::sync::PROTOCOLS;
-use crate::model::{SpaceName, codec};
 use crate::net::proto::membership::roster::{BATCH_MAX, Heartbeat};
 use crate::net::proto::wire::{ControlMessage, EarlierHello, StreamMessage};
 use crate::net::proto::{Keys, SUBSCRIBED_MAX, Ticket};
 use crate::net::settings::Settings;
 use crate::process::{PeerState, PeerStatus};
-use crate::replica::Request;
 use crate::{Config, Store};
 
 fn runtime() -> Runtime {

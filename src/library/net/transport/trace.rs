@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::{Arc, Mutex};
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::replica::{Client, Next, Outcome};
 use libp2p::PeerId;
 use tracing::{Span, debug, debug_span};
 
-use crate::model::SpaceName;
 use crate::net::proto::Input;
 use crate::process::Arrivals;
-use crate::replica::{Client, Next, Outcome};
 use crate::writer::lock;
 
 /// The arrivals that the state machine has yet to learn of. The writer thread adds them here,

@@ -5,11 +5,11 @@
 //! call without such an equivalent fails with
 //! [`ErrorReason::ProcessTooOld`](crate::ErrorReason::ProcessTooOld).
 
+use consilience_crdt::model::Change;
+use consilience_crdt::model::codec::{encode, key};
 use serde::de::DeserializeOwned;
 
 use crate::deletion::find_continuations;
-use crate::model::Change;
-use crate::model::codec::{encode, key};
 use crate::process::calls::{Call, Reply, Request};
 use crate::process::network::NetworkCall;
 use crate::process::status::QuickStatus;
@@ -186,8 +186,9 @@ fn search_by_fields(call: &Call, count: usize) -> Request<Vec<SearchHit>> {
 mod tests {
     use std::cell::RefCell;
 
+    use consilience_crdt::model::{Metadata, SpaceName};
+
     use super::*;
-    use crate::model::{Metadata, SpaceName};
     use crate::process::{Access, Local};
     use crate::search::Filter;
     use crate::writer::ErrorReason;

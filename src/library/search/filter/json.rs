@@ -6,13 +6,13 @@
 use std::ops::Bound;
 use std::str::FromStr;
 
+use consilience_crdt::model::Metadata;
 use jiff::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use serde_json::{Map, Value, json};
 
 use super::unique_keys::UniqueKeys;
 use super::{Bounds, Condition, Filter, Operator, Tree, convert_bounds, invalid, too_deep};
-use crate::model::Metadata;
 use crate::search::index::fields::Field;
 use crate::writer::{Error, Result};
 

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
+use consilience_crdt::model::{EpisodeId, Metadata, Pattern};
 use fixedbitset::FixedBitSet;
 use serde::{Deserialize, Serialize};
 
 use super::Filter;
 use super::candidates::positions;
-use crate::model::{EpisodeId, Metadata, Pattern};
 use crate::search::index::SearchIndex;
 use crate::writer::Result;
 

@@ -8,10 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::replica::Position;
+
 use super::indexes::Indexes;
 use super::update::Occasion;
-use crate::model::SpaceName;
-use crate::replica::Position;
 use crate::writer::{JournalCursor, Writer};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,11 +3,11 @@
 
 use std::iter;
 
+use consilience_crdt::model::codec::{digest, encode};
+use consilience_crdt::model::{Digest, Pattern, PatternId};
 use serde::{Deserialize, Serialize};
 
 use super::{fields, keys};
-use crate::model::codec::{digest, encode};
-use crate::model::{Digest, Pattern, PatternId};
 use crate::search::text::words::{TermKind, visit_terms};
 
 /// The most episodes per pattern that are used for ranking.

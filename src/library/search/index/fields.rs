@@ -10,12 +10,12 @@
 
 use std::{fmt, slice};
 
+use consilience_crdt::model::Pattern;
+use consilience_crdt::model::codec::{digest, encode};
 use serde_json::{Map, Value};
 
 use super::keys::{self, kind};
 use super::terms::term;
-use crate::model::Pattern;
-use crate::model::codec::{digest, encode};
 
 /// The bytes of a string in its ordered key: enough for timestamps and UUIDs.
 const STRING_BYTES_MAX: usize = 48;

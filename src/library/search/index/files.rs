@@ -3,7 +3,8 @@
 use std::io;
 use std::path::Path;
 
-use crate::model::SpaceName;
+use consilience_crdt::model::SpaceName;
+
 use crate::platform;
 use crate::storage::{cache_directory, search_index_path};
 

@@ -9,10 +9,11 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use consilience_crdt::model::SpaceName;
+
 use super::SearchIndex;
 use super::files::{delete_cache, delete_index};
 use super::update::{Occasion, Update, end_of};
-use crate::model::SpaceName;
 use crate::storage::search_index_path;
 use crate::writer::{Cursor, ErrorKind, Result, Writer, lock};
 

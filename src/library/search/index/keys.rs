@@ -1,7 +1,8 @@
 //! The keys of the search index. Each starts with a byte from [`kind`].
 
-use crate::model::codec::digest;
-use crate::model::{Digest, PatternId};
+use consilience_crdt::model::codec::digest;
+use consilience_crdt::model::{Digest, PatternId};
+
 use crate::search::text::words::{Term, TermKind};
 
 /// The bytes of an id's digest that are kept in its key. Lookups compare the stored id, so a

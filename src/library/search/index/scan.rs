@@ -7,9 +7,10 @@
 use std::iter;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use consilience_crdt::model::codec::key;
+use consilience_crdt::model::{Key, PatternId, SpaceName};
+
 use super::document::Document;
-use crate::model::codec::key;
-use crate::model::{Key, PatternId, SpaceName};
 use crate::search::threads::flatten_in_parallel;
 use crate::storage::Detail;
 use crate::writer::{Result, Writer};

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::slice;
 
+use consilience_crdt::model::Metadata;
 use serde_json::{Map, Value};
-
-use crate::model::Metadata;
 
 /// Returns the index terms: one `name:value` term per field, or per element of an array. A
 /// pattern matches a filter if it has all of the filter's terms.

@@ -8,11 +8,12 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use consilience_crdt::model::{PatternId, SpaceName};
+
 use super::files::delete_index;
 use super::runs::{Runs, Sorter};
 use super::scan::{Batch, read_all, read_by_id};
 use super::{SearchIndex, Unsaved};
-use crate::model::{PatternId, SpaceName};
 use crate::storage::{SortedWriter, search_index_path};
 use crate::writer::{Cursor, Result, Writer};
 
@@ -270,8 +271,9 @@ mod tests {
     use std::path::PathBuf;
     use std::sync::mpsc::channel;
 
+    use consilience_crdt::model::codec::{digest, key};
+
     use super::*;
-    use crate::model::codec::{digest, key};
     use crate::{Observation, Space, Store};
 
     /// Enough for several key ranges and many runs.

@@ -14,10 +14,10 @@ mod tests;
 
 use std::io;
 
+use consilience_crdt::model::PatternId;
 use fixedbitset::FixedBitSet;
 
 use super::bm25::{Scored, Scorer, keep_best};
-use crate::model::PatternId;
 use crate::search::index::SearchIndex;
 
 /// Share of the score that a pattern receives from the best other match with a common episode.

@@ -11,12 +11,12 @@
 
 use std::io;
 
+use consilience_crdt::model::codec::{encode, read};
+use consilience_crdt::model::{Actor, Dot};
 use itertools::Itertools;
 use serde_bytes::Bytes;
 use twox_hash::XxHash64;
 
-use crate::model::codec::{encode, read};
-use crate::model::{Actor, Dot};
 use crate::storage::index::rows::{BLOCK_PREFIX_LENGTH, damaged};
 
 /// The end of a pattern's last block. It follows every episode, because UTF-8 has no such byte.

@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use consilience_crdt::model::codec::{encoded_length, read, split_value, with_encoding};
+use consilience_crdt::model::{Digest, Dot, Entries, Entry, Omitted, PatternId, Size};
+use consilience_crdt::replica::{Excerpt, Leaf, Places, Position, Stored, pattern_size};
 use serde::{Deserialize, Serialize};
 
-use crate::model::codec::{encoded_length, read, split_value, with_encoding};
-use crate::model::{Digest, Dot, Entries, Entry, Omitted, PatternId, Size};
-use crate::replica::{Excerpt, Leaf, Places, Position, Stored, pattern_size};
 use crate::storage::index::rows::damaged;
 
 /// The first byte of an array of three values.

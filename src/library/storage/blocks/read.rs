@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Bound;
 
+use consilience_crdt::model::codec::entries_digest;
+use consilience_crdt::model::{Entries, EpisodeId, Key};
+use consilience_crdt::replica::{Excerpt, Leaf, Stored};
+
 use super::block::{EncodedBlock, LAST_END, Pair, checksum, missing_block};
 use super::head::{Head, Row};
-use crate::model::codec::entries_digest;
-use crate::model::{Entries, EpisodeId, Key};
-use crate::replica::{Excerpt, Leaf, Stored};
 use crate::storage::index::rows::{self, Kind, damaged};
 use crate::storage::index::{Batch, Index, Visit, scan_with_changes};
 
@@ -26,7 +27,7 @@ pub enum Detail {
     /// kind are pooled in one entry, which is faster and resolves to the same
     /// [`Pattern`](crate::Pattern).
     Episodes,
-    /// Like `Head` for more than [`large_episodes`](crate::model::large_episodes), and otherwise
+    /// Like `Head` for more than [`large_episodes`](consilience_crdt::model::large_episodes), and otherwise
     /// like `Episodes`.
     FewEpisodes,
     /// The exact entries.
@@ -99,7 +100,7 @@ impl<'a> PatternRows<'a> {
         }
     }
 
-    /// See [`Storage::excerpt`](crate::replica::Storage::excerpt).
+    /// See [`Storage::excerpt`](consilience_crdt::replica::Storage::excerpt).
     pub fn excerpt(&self, sought: &BTreeSet<EpisodeId>) -> io::Result<Option<Excerpt>> {
         let mut head = match self.row()? {
             Some(Row::Head(head)) => head,

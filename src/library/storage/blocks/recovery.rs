@@ -17,12 +17,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use consilience_crdt::model::codec::{key, read};
+use consilience_crdt::model::{Dot, EpisodeId, Key, Parts, SpaceName};
+use consilience_crdt::replica::{Merge, Position, Record, Rule, Stored};
+
 use super::block::{EncodedBlock, Pair, checksum};
 use super::head::{Head, Row};
 use super::read::{PatternRows, add_pairs, pairs_of};
-use crate::model::codec::{key, read};
-use crate::model::{Dot, EpisodeId, Key, Parts, SpaceName};
-use crate::replica::{Merge, Position, Record, Rule, Stored};
 use crate::storage::index::rows::{self, BLOCKS, Kind, damaged};
 use crate::storage::index::{Index, scan_kind};
 use crate::storage::log::Log;

@@ -5,14 +5,14 @@
 
 use std::io;
 
+use consilience_crdt::model::codec::encoded_length;
+use consilience_crdt::model::{DescriptionParts, Digest, Entry, Event, Parts, Size};
+use consilience_crdt::replica::{InPlace, Places, Position, Stored};
 use itertools::{EitherOrBoth, Itertools};
 
 use super::block::{Block, EncodedBlock, LAST_END, Pair, checksum, count_episodes};
 use super::head::{Head, Row};
 use super::read::PatternRows;
-use crate::model::codec::encoded_length;
-use crate::model::{DescriptionParts, Digest, Entry, Event, Parts, Size};
-use crate::replica::{InPlace, Places, Position, Stored};
 use crate::storage::index::Update;
 use crate::storage::index::rows::{BLOCK_MARKERS, damaged};
 
@@ -58,7 +58,7 @@ impl PatternRows<'_> {
         Ok(())
     }
 
-    /// See [`Storage::apply_in_place`](crate::replica::Storage::apply_in_place). `now` is the end
+    /// See [`Storage::apply_in_place`](consilience_crdt::replica::Storage::apply_in_place). `now` is the end
     /// of the log.
     pub fn apply_in_place(
         &self,

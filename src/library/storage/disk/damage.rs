@@ -3,9 +3,10 @@
 use std::collections::btree_map::Entry;
 use std::io;
 
+use consilience_crdt::model::Versions;
+use consilience_crdt::replica::Position;
+
 use super::Disk;
-use crate::model::Versions;
-use crate::replica::Position;
 use crate::storage::continuity::missing_tails;
 use crate::storage::starts::read_start_records;
 
@@ -69,12 +70,12 @@ impl Disk {
         Ok(())
     }
 
-    /// See [`Storage::is_missing_tail`](crate::replica::Storage::is_missing_tail).
+    /// See [`Storage::is_missing_tail`](consilience_crdt::replica::Storage::is_missing_tail).
     pub(in crate::storage) fn is_missing_tail(&self, at: Position) -> bool {
         self.missing_tails.iter().any(|tail| tail.contains(&at))
     }
 
-    /// See [`Storage::versions_after`](crate::replica::Storage::versions_after).
+    /// See [`Storage::versions_after`](consilience_crdt::replica::Storage::versions_after).
     pub(in crate::storage) fn versions_after(
         &mut self,
         space: u16,

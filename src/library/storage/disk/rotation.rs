@@ -5,11 +5,11 @@
 
 use std::io;
 
+use consilience_crdt::model::codec::{encode, read};
+use consilience_crdt::replica::Position;
 use crdts::CvRDT;
 
 use super::Disk;
-use crate::model::codec::{encode, read};
-use crate::replica::Position;
 use crate::storage::index::rows::{REWRITE, RewriteCursor, damaged};
 use crate::storage::sharing::lock;
 use crate::storage::starts::read_start_records;

@@ -8,13 +8,14 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use consilience_crdt::replica::Position;
+
 use super::directory::CHECKPOINT;
 use super::memtable::Memtable;
 use super::rows::{self, HAS_BLOCKS, HAS_DELTAS, Kind, LAST_FULL_POSITION, POSITION, position};
 use super::sorted::{SortedFile, SortedWriter};
 use super::{Index, scan_kind};
 use crate::platform;
-use crate::replica::Position;
 use crate::storage::binding::Binding;
 use crate::storage::log::files::Files;
 

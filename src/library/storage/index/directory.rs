@@ -14,11 +14,12 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::model::codec::{digest, read};
+use consilience_crdt::replica::Position;
+
 use super::sorted::SortedFile;
-use crate::model::SpaceName;
-use crate::model::codec::{digest, read};
 use crate::platform;
-use crate::replica::Position;
 use crate::storage::log::fingerprint::Fingerprint;
 
 pub(super) const CHECKPOINT: &str = "table";

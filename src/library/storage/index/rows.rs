@@ -2,11 +2,10 @@
 
 use std::io;
 
+use consilience_crdt::model::codec::read;
+use consilience_crdt::model::{Actor, Digest, Hash4, Key};
+use consilience_crdt::replica::Position;
 use serde::{Deserialize, Serialize};
-
-use crate::model::codec::read;
-use crate::model::{Actor, Digest, Hash4, Key};
-use crate::replica::Position;
 
 /// Row kinds, in the order in which a commit writes them.
 ///
@@ -21,7 +20,7 @@ pub enum Kind {
     Foreign = 0,
     /// Keyed by pattern key: a lost pattern. The [`BLOCKS`] follow the rows of this kind.
     Lost,
-    /// Keyed by pattern [`Key`](crate::model::Key): a small pattern, or the head of a large one.
+    /// Keyed by pattern [`Key`](consilience_crdt::model::Key): a small pattern, or the head of a large one.
     Pattern,
     /// Keyed by actor and row number, with one row for every [`EVENTS`] events: see [`Events`].
     Events,

@@ -21,12 +21,13 @@ use serde_bytes::ByteBuf;
 use tempfile::NamedTempFile;
 
 pub use self::block::key_prefix;
+use consilience_crdt::model::codec::{encode, read};
+
 use self::block::{HashedBlock, rows_of};
 use self::cache::BlockCache;
 use self::source::Source;
 use super::rows::damaged;
 use super::{Batch, Index, Visit};
-use crate::model::codec::{encode, read};
 use crate::platform::{self, Visibility};
 
 /// By default, a block is flushed once it reaches this many bytes.

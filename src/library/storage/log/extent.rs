@@ -18,8 +18,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
+use consilience_crdt::replica::Position;
+
 use super::{END, HEADER, Log, RawRecord};
-use crate::replica::Position;
 
 /// The size of a marker in bytes, in this version and in earlier ones.
 const MARKER_SIZES: [usize; 2] = [HEADER + size_of::<Position>(), HEADER];

@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use consilience_crdt::model::codec::{encode, read};
+use consilience_crdt::replica::Position;
 use serde::{Deserialize, Serialize};
 use tempfile::SpooledTempFile;
 
 use super::segments::Segments;
 use super::set_aside::StrayFiles;
-use crate::model::codec::{encode, read};
 use crate::platform::environment::{self, Limit};
 use crate::platform::{self, Visibility};
-use crate::replica::Position;
 use crate::storage::sharing::lock;
 
 /// The log rotates to a new file once the current one exceeds this size in bytes.

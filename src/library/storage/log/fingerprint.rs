@@ -10,11 +10,11 @@
 
 use std::io;
 
+use consilience_crdt::replica::Position;
 use serde::{Deserialize, Serialize};
 
 use super::files::{FILE_MAX, Files};
 use super::read_around_damage;
-use crate::replica::Position;
 
 /// Bytes covered at the end of each full log file: one page, so one disk read per file.
 const SEALED_BYTES: u64 = 4096;

@@ -2,9 +2,10 @@
 
 use std::io;
 
+use consilience_crdt::replica::Position;
+
 use super::segments::file_name;
 use super::{Log, RawRecord, read_around_damage, record_length};
-use crate::replica::Position;
 
 /// The error for two files of different logs. `problem` continues a sentence about both.
 pub fn mixed_files(first: Position, second: Position, problem: &str) -> io::Error {

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use consilience_crdt::replica::Position;
+
 use super::files::Files;
-use crate::replica::Position;
 
 /// Forwards reads to the wrapped files, and never changes them.
 pub struct ReadOnlyFiles {

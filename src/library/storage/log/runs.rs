@@ -7,9 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use consilience_crdt::replica::Position;
+
 use super::files::Files;
 use super::{FIRST_READ, ReadAhead};
-use crate::replica::Position;
 
 /// The bytes of the log that one call reads ahead, which bounds the wait of other threads.
 const SCAN_BYTES: Position = 1024 * 1024;

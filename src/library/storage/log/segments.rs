@@ -10,8 +10,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use consilience_crdt::replica::Position;
+
 use crate::platform::{self, Directory};
-use crate::replica::Position;
 
 /// A log uses at most this fraction of the process's limit on open files, which it shares with
 /// other stores, sockets and the application.

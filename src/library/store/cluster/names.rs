@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use consilience_crdt::model::Pattern;
+
 use super::Cluster;
-use crate::model::Pattern;
 use crate::platform::host_name;
 use crate::store::observation::Observation;
 use crate::writer::{ErrorKind, Result};

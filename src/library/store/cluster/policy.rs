@@ -1,6 +1,7 @@
 //! [`SpacePolicy`]: whether a space leaves this machine, given all that can limit it.
 
-use crate::model::SpaceName;
+use consilience_crdt::model::SpaceName;
+
 use crate::spaces::{Channel, SavedSpaces, Withheld};
 use crate::store::handle::Store;
 use crate::writer::{Error, ErrorReason, Result};

@@ -20,7 +20,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::{
+use consilience_crdt::model::{
     Actor, Dot, Embedding, EpisodeId, Opinion, PatternId, Ratio, ReplicaId, TIME_MAX,
 };
 

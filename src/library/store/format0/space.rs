@@ -8,16 +8,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use consilience_crdt::model::codec::{digest, encode};
+use consilience_crdt::model::{
+    Actor, Content, Digest, Dot, Embedding, Entries, Entry, Invalid, Label, NewDescription,
+    PatternId, ReplicaId, SpaceName, Stamp, Text, Versions,
+};
+use consilience_crdt::replica::{Memory, Replica, State};
 use crdts::CmRDT;
 
 use super::record::{Event, Pattern, read_description};
 use super::rows::{Rows, checksum};
-use crate::model::codec::{digest, encode};
-use crate::model::{
-    Actor, Content, Digest, Dot, Embedding, Entries, Entry, Invalid, Label, NewDescription,
-    PatternId, ReplicaId, SpaceName, Stamp, Text, Versions,
-};
-use crate::replica::{Memory, Replica, State};
 use crate::writer::Result;
 
 /// The maximum number of events per actor in a dump.
@@ -432,10 +432,10 @@ mod tests {
     #[test]
     fn the_hashed_encoding_of_a_new_event_is_stable() {
         let id = PatternId::new("p").unwrap();
-        let opinion = crate::model::Opinion {
+        let opinion = consilience_crdt::model::Opinion {
             replica: ReplicaId(1 << 40),
-            confidence: Some(crate::model::Ratio::ONE),
-            strength: crate::model::Ratio::default(),
+            confidence: Some(consilience_crdt::model::Ratio::ONE),
+            strength: consilience_crdt::model::Ratio::default(),
             weight: 3,
             at: 4,
         };

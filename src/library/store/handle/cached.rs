@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use consilience_crdt::model::{PatternId, Snapshot, SpaceName};
+
 use crate::beliefs::BeliefCache;
-use crate::model::{PatternId, Snapshot, SpaceName};
 use crate::tombstone::Erased;
 use crate::writer::Cursor;
 

@@ -1,8 +1,9 @@
 //! How handles notice that their space is being dropped, or was dropped and added again. The drop
 //! itself is in `writer/drops.rs`.
 
+use consilience_crdt::model::SpaceName;
+
 use super::Store;
-use crate::model::SpaceName;
 use crate::process::Call;
 use crate::writer::Result;
 

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::ReplicaId;
+use consilience_crdt::model::ReplicaId;
+
 use crate::process::Call;
 use crate::store::handle::Store;
 use crate::store::space::Space;

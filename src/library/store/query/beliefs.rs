@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use consilience_crdt::model::codec::content_digest;
+use consilience_crdt::model::{Content, Digest, Embedding, Pattern, Quote};
+
 use crate::beliefs::{BeliefSummaries, BeliefSummary};
-use crate::model::codec::content_digest;
-use crate::model::{Content, Digest, Embedding, Pattern, Quote};
 use crate::search::{SearchHit, Selection, TextMatch};
 use crate::writer::Result;
 

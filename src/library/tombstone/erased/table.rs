@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
-use crate::model::PatternId;
+use consilience_crdt::model::PatternId;
+
 use crate::tombstone::hints::hash;
 use crate::tombstone::sentinel::Sentinel;
 

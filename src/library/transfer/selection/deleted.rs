@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::model::codec::key;
+
 use super::{Dumps, Unit};
 use crate::erasure::{ErasedSpaces, Erasure};
-use crate::model::SpaceName;
-use crate::model::codec::key;
 use crate::process::Call;
 use crate::tombstone::{ErasedHeader, space_of};
 use crate::transfer::parse::Dump;

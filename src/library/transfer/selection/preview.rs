@@ -2,11 +2,11 @@
 
 use std::io;
 
+use consilience_crdt::model::{EpisodeId, Pattern, PatternId};
 use serde_json::Value;
 
 use super::{Dumps, Unit};
 use crate::erasure::ErasedSpaces;
-use crate::model::{EpisodeId, Pattern, PatternId};
 use crate::store::Space;
 use crate::transfer::clones::count_hidden_confidences;
 use crate::transfer::lines::PatternLine;

@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use consilience_crdt::model::codec::{key, read};
+use consilience_crdt::model::{Event, Growth, PatternId, SpaceName};
+
 use super::Cursor;
-use crate::model::codec::{key, read};
-use crate::model::{Event, Growth, PatternId, SpaceName};
 use crate::writer::handle::Writer;
 use crate::writer::shared::View;
 

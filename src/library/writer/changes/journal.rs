@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::SpaceName;
+use consilience_crdt::model::SpaceName;
 
 /// The last change of each space. Changes are numbered in order, and a reader keeps the number
 /// that it expects next as its cursor.

@@ -2,8 +2,9 @@
 
 use std::sync::{Arc, MutexGuard, Weak};
 
+use consilience_crdt::model::SpaceName;
+
 use super::journal::Journal;
-use crate::model::SpaceName;
 use crate::storage::lock;
 use crate::writer::handle::Writer;
 use crate::writer::shared::Shared;

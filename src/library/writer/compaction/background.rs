@@ -10,10 +10,10 @@
 
 use std::time::{Duration, Instant};
 
+use consilience_crdt::replica::{Position, Replica};
 use tracing::Span;
 
 use super::state::{Origin, Retry};
-use crate::replica::{Position, Replica};
 use crate::storage::{delete_outdated_search_indexes, lock};
 use crate::writer::error::{ErrorReason, Result};
 use crate::writer::thread::WriterThread;

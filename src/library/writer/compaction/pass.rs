@@ -10,11 +10,11 @@
 //! copy what does not fit. Those patterns are not in key order, so if such a pass is interrupted,
 //! it copies some of them again.
 
+use consilience_crdt::model::{Key, TotalSize};
+use consilience_crdt::replica::{Position, Replica, Rewrite};
 use tracing::Span;
 
 use super::state::{Origin, Pass, Pending, Stage};
-use crate::model::{Key, TotalSize};
-use crate::replica::{Position, Replica, Rewrite};
 use crate::storage::{FILE_MAX, RewriteCursor, SpaceReplica, lock};
 use crate::writer::error::{Error, ErrorKind, ErrorReason, Result};
 use crate::writer::thread::{NOTHING_WRITTEN, WriterThread};

@@ -15,9 +15,10 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::model::SpaceName;
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::replica::{Position, Replica};
+
 use crate::platform::environment::{Limit, lowered};
-use crate::replica::{Position, Replica};
 use crate::storage::{Index, SledIndex, cache_directory, lock};
 use crate::writer::error::Result;
 use crate::writer::handle::Writer;

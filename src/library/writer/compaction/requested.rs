@@ -7,12 +7,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::replica::Position;
 use tracing::Span;
 
 use super::state::{Origin, Pass};
-use crate::model::SpaceName;
 use crate::platform::environment;
-use crate::replica::Position;
 use crate::storage::{Index, lock};
 use crate::writer::error::{Error, ErrorKind, Result};
 use crate::writer::handle::Writer;

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::replica::{Position, Rewrite};
 use tracing::Span;
 
-use crate::model::SpaceName;
-use crate::replica::{Position, Rewrite};
 use crate::storage::RewriteCursor;
 
 /// The compaction state of the writer thread.

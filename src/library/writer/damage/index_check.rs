@@ -9,9 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use crate::model::codec::entries_digest;
-use crate::model::{Author, Dot, Entries, Key, SpaceName};
-use crate::replica::{Position, Replica, Storage};
+use consilience_crdt::model::codec::entries_digest;
+use consilience_crdt::model::{Author, Dot, Entries, Key, SpaceName};
+use consilience_crdt::replica::{Position, Replica, Storage};
+
 use crate::storage::{
     Detail, Disk, Files, MemoryIndex, ReadOnlyFiles, Reader, SpaceReplica, SpaceStorage, lock,
 };

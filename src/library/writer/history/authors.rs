@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::{Actor, Entries, Entry, ReplicaId};
+use consilience_crdt::model::{Actor, Entries, Entry, ReplicaId};
 
 #[derive(Default)]
 pub struct Authors {

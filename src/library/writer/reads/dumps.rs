@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use consilience_crdt::model::{Content, Digest, Key, PatternId, SpaceName, Versions};
+use consilience_crdt::replica::{self, Position, State, Storage};
 use itertools::{EitherOrBoth, Itertools};
 use serde::{Deserialize, Serialize};
 
 use super::page_bytes;
-use crate::model::{Content, Digest, Key, PatternId, SpaceName, Versions};
-use crate::replica::{self, Position, State, Storage};
 use crate::storage::{SpaceReplica, lock};
 use crate::writer::error::{Error, ErrorKind, Result};
 use crate::writer::handle::Writer;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Instant;
 
-use crate::model::SpaceName;
+use consilience_crdt::model::SpaceName;
+
 use crate::storage::lock;
 
 /// The signal of each space that has been watched since its last change.

@@ -6,9 +6,10 @@
 
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::{Key, SpaceName};
+use consilience_crdt::replica::Replica;
+
 use super::WriterThread;
-use crate::model::{Key, SpaceName};
-use crate::replica::Replica;
 use crate::writer::error::Result;
 use crate::writer::shared::Commit;
 
@@ -106,8 +107,9 @@ impl WriterThread {
 mod tests {
     use std::sync::{Arc, mpsc};
 
+    use consilience_crdt::model::{Change, EpisodeId, PatternId};
+
     use super::*;
-    use crate::model::{Change, EpisodeId, PatternId};
     use crate::storage::{MemoryIndex, TemporaryFiles, lock};
     use crate::writer::{Identity, IndexSource};
 

@@ -13,10 +13,11 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::Author;
+
 use super::WriterThread;
 use super::index_source::{IndexSource, fall_back_to_memory};
 use super::job::Job;
-use crate::model::Author;
 use crate::storage::{Checkpoint, Disk, FILE_MAX, Files, Index, SledIndex, lock};
 use crate::writer::compaction::state::Compaction;
 use crate::writer::error::Result;

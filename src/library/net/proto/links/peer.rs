@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::time::{Duration, Instant, SystemTime};
 
+use consilience_crdt::model::ReplicaId;
 use libp2p::{Multiaddr, PeerId};
 
 use super::address::{is_local, of_peer, peer_of, port, remember};
 use super::overlay::NodeKey;
-use crate::model::ReplicaId;
 use crate::net::proto::backoff::Redial;
 use crate::net::proto::ids::ConnectionId;
 use crate::net::proto::input::ControlLevel;

@@ -9,11 +9,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::ReplicaId;
 use libp2p::{Multiaddr, PeerId};
 use serde::{Deserialize, Serialize};
 
 use super::members::Membership;
-use crate::model::ReplicaId;
 use crate::net::proto::cluster::Cluster;
 use crate::net::proto::context::{Context, Safeguard};
 use crate::net::proto::input::{Counterpart, Encounter};

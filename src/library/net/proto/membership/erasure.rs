@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
+use consilience_crdt::model::SpaceName;
+
 use super::status::is_reachable;
-use crate::model::SpaceName;
 use crate::net::proto::backoff::back_off;
 use crate::net::proto::cluster::Cluster;
 use crate::net::proto::context::Context;

@@ -8,10 +8,10 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::{iter, mem};
 
+use consilience_crdt::model::SpaceName;
 use libp2p::PeerId;
 
 use super::roster::{BATCH, BATCH_MAX, Heartbeat};
-use crate::model::SpaceName;
 use crate::net::proto::cluster::Cluster;
 use crate::net::proto::context::Context;
 use crate::net::proto::links::overlay::NodeKey;

@@ -2,9 +2,10 @@
 
 use std::fmt;
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::model::codec::digest;
+
 use crate::keys::FamilyKey;
-use crate::model::SpaceName;
-use crate::model::codec::digest;
 
 /// The secret that all nodes of a cluster share. A rotation keeps some of its bytes, so every name
 /// and key must be derived from all of them.

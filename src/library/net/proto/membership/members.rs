@@ -11,10 +11,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
+use consilience_crdt::model::SpaceName;
 use libp2p::PeerId;
 
 use super::admission::Decisions;
-use crate::model::SpaceName;
 use crate::net::proto::context::{Context, Safeguard};
 use crate::net::proto::input::MemberList;
 use crate::net::proto::links::peers::Peers;

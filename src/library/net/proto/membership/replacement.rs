@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use consilience_crdt::model::ReplicaId;
 use libp2p::{Multiaddr, PeerId};
 
 use super::roster::GONE;
 use super::status::is_reachable;
-use crate::model::ReplicaId;
 use crate::net::proto::cluster::{Cluster, KnownNode};
 use crate::net::proto::saved::Replaced;
 use crate::net::proto::time::Now;

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use consilience_crdt::model::codec;
 use data_encoding::{BASE32_NOPAD, BASE32_NOPAD_NOCASE};
 use libp2p::{Multiaddr, PeerId};
 use serde::Serialize;
@@ -14,7 +15,6 @@ use serde_bytes::{ByteArray, ByteBuf};
 
 use super::key::ClusterKey;
 use crate::keys::SharedKey;
-use crate::model::codec;
 use crate::net::error::invalid;
 use crate::writer::{Error, Result};
 

@@ -17,9 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::SpaceName;
 use libp2p::PeerId;
 
-use crate::model::SpaceName;
 use crate::net::error::invalid;
 use crate::net::proto::backoff::back_off;
 use crate::net::proto::cluster::Cluster;

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::SpaceName;
-use crate::model::codec::encode;
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::model::codec::encode;
+
 use crate::net::proto::cluster::{Cluster, KnownNode};
 use crate::net::proto::links::peer::Peer;
 use crate::net::proto::membership::status::{is_gone, is_reachable};

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::SpaceName;
-use crate::model::codec::encode;
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::model::codec::encode;
+
 use crate::net::proto::wire::{SpaceSet, hash64, space_key};
 use crate::spaces::{Channel, SavedSpaces};
 use crate::tombstone;

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use consilience_crdt::model::SpaceName;
 use libp2p::{Multiaddr, PeerId};
 
-use crate::model::SpaceName;
 use crate::net::error::{invalid, own_peer};
 use crate::net::proto::context::Context;
 use crate::net::proto::ids::CallId;

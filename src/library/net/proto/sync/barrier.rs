@@ -16,11 +16,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 use std::{iter, mem};
 
+use consilience_crdt::model::SpaceName;
 use libp2p::PeerId;
 
 use super::session::Session;
 use super::spaces::Spaces;
-use crate::model::SpaceName;
 use crate::net::proto::backoff::back_off;
 use crate::net::proto::cluster::Cluster;
 use crate::net::proto::context::{Context, Safeguard};

@@ -16,8 +16,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::SpaceName;
+
 use super::offer::{SpaceList, availability_in};
-use crate::model::SpaceName;
 use crate::net::proto::wire::{Availability, HelloLimit};
 
 /// After this time, a space gives way to a waiting one. A neighbor may never accept a proposal, or

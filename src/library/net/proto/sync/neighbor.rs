@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
+use consilience_crdt::model::SpaceName;
 use libp2p::PeerId;
 
 use super::earlier::Earlier;
 use super::offer::{ReceivedOffer, SpaceList, availability_in, set_availability};
 use super::topics::Subscription;
-use crate::model::SpaceName;
 use crate::net::proto::cluster::{KnownNode, Wants};
 use crate::net::proto::context::{Context, Safeguard};
 use crate::net::proto::output::Action;

@@ -10,9 +10,9 @@
 
 use std::collections::BTreeMap;
 
+use consilience_crdt::model::SpaceName;
 use libp2p::PeerId;
 
-use crate::model::SpaceName;
 use crate::net::proto::wire::{
     Availability, EarlierHello, HELLO_SPACES_MAX, Hello, HelloLimit, OFFER_PAGE, OFFERED_MAX,
     Offer, StreamMessage,
@@ -276,8 +276,9 @@ impl OfferReceiver {
 mod tests {
     use std::iter;
 
+    use consilience_crdt::model::codec::encode;
+
     use super::*;
-    use crate::model::codec::encode;
 
     fn change(offered: &mut Offered, names: &str, availability: Availability) {
         let change = |name| (SpaceName::new(name).unwrap(), availability);

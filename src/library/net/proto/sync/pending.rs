@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use consilience_crdt::model::SpaceName;
+
 use super::progress::Progress;
-use crate::model::SpaceName;
 
 #[derive(Default)]
 pub struct Pending {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use crate::model::{Actor, Versions};
+use consilience_crdt::model::{Actor, Versions};
 
 /// Events younger than this may still be in flight.
 const GRACE: Duration = Duration::from_secs(5);

@@ -10,15 +10,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::replica::Outcome;
 use libp2p::PeerId;
 
 use super::session::{CHANGE_DELAY, Session, Urgency};
 use super::turns::Turns;
-use crate::model::SpaceName;
 use crate::net::proto::backoff::jitter;
 use crate::net::proto::input::{Polled, PullResult, Pulled, Transfer};
 use crate::net::proto::output::Action;
-use crate::replica::Outcome;
 
 /// Bounds on the polling interval of an idle node.
 const IDLE_INTERVAL_MIN: Duration = Duration::from_secs(2);

@@ -16,13 +16,14 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::replica::Outcome;
+
 use super::pending::{Pending, PendingPulls};
 use super::progress::{Comparison, Progress};
-use crate::model::SpaceName;
 use crate::net::proto::backoff::{back_off, jitter};
 use crate::net::proto::input::PullResult;
 use crate::net::proto::wire::BATCH_SPACES_MAX;
-use crate::replica::Outcome;
 
 /// The delay between a change and a pull. Gossip takes a few milliseconds, so the pull rarely has
 /// events to transfer.

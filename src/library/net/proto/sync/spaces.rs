@@ -15,6 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::replica::Outcome;
 use libp2p::PeerId;
 
 use super::neighbor::Neighbor;
@@ -24,7 +26,6 @@ use super::schedule::Schedule;
 use super::session::{CHANGE_DELAY, CHECK_INTERVAL, Session, Urgency};
 use super::stored::Stored;
 use super::topics::{SUBSCRIBED_MAX, Subscription};
-use crate::model::SpaceName;
 use crate::net::proto::backoff::jitter;
 use crate::net::proto::cluster::Cluster;
 use crate::net::proto::context::{Context, Safeguard};
@@ -35,7 +36,6 @@ use crate::net::proto::placement::selection::Selection;
 use crate::net::proto::wire::{
     Availability, CONTACTS_MAX, Contact, Hello, SpaceKey, SpaceSet, space_key,
 };
-use crate::replica::Outcome;
 use crate::spaces::SavedSpaces;
 use crate::tombstone;
 use crate::writer::Journal;

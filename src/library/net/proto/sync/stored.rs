@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::SpaceName;
+use consilience_crdt::model::SpaceName;
+
 use crate::net::proto::input::SpaceState;
 use crate::tombstone;
 

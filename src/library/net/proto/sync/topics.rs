@@ -16,8 +16,9 @@ use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::LazyLock;
 
+use consilience_crdt::model::SpaceName;
+
 use super::offer::SpaceList;
-use crate::model::SpaceName;
 
 /// The most spaces that have a topic of their own.
 pub const SUBSCRIBED_MAX: usize = 256;

@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::SpaceName;
+use consilience_crdt::model::SpaceName;
+
 use crate::net::proto::wire::CHANGED_MAX;
 use crate::writer::Journal;
 

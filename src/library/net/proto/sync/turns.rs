@@ -12,11 +12,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::replica::Outcome;
 use libp2p::PeerId;
 
-use crate::model::SpaceName;
 use crate::net::proto::input::{PullResult, Transfer};
-use crate::replica::Outcome;
 
 /// The first turn of a space.
 const TURN: Duration = Duration::from_secs(10);

@@ -5,9 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use consilience_crdt::model::SpaceName;
 use libp2p::PeerId;
-
-use crate::model::SpaceName;
 
 /// Further messages are dropped. This is half a minute of a link with 1 Mbit/s.
 const BYTES_MAX: usize = 4 * 1024 * 1024;

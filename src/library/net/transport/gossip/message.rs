@@ -3,10 +3,10 @@
 //! On the topic of a space, the data is a [`Message`] in the encoding of `model/codec.rs`. On the
 //! shared topic, the encoded name of the space precedes it.
 
+use consilience_crdt::model::codec::{self, Malformed, Sequence};
+use consilience_crdt::model::{Dot, Event, SpaceName};
 use serde::{Deserialize, Serialize};
 
-use crate::model::codec::{self, Malformed, Sequence};
-use crate::model::{Dot, Event, SpaceName};
 use crate::net::transport::swarm::GOSSIP_MESSAGE_MAX as MESSAGE_MAX;
 
 /// A gossip message about one space.

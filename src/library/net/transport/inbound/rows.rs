@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::SpaceName;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::model::SpaceName;
 use crate::net::transport::channel::ROWS_MAX;
 
 /// The longest time for which a space stays postponed although its rows are known. The counts of

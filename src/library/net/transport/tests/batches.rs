@@ -1,16 +1,16 @@
 //! Polls and batches, as they appear on the wire.
 
+use consilience_crdt::model::{Actor, Content, Digest, Event, Hash4, Text, Versions};
+use consilience_crdt::replica::{Client, Next, Protocol, Response, VersionRow};
 use libp2p::Stream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::*;
-use crate::model::{Actor, Content, Digest, Event, Hash4, Text, Versions};
 use crate::net::proto::wire::{BATCH_SPACES_MAX, EARLIER_OFFERED_MAX};
 use crate::net::transport::batch::BATCH_TIME;
 use crate::net::transport::channel::{ROWS_MAX, receive_frame};
 use crate::net::transport::sync::Version;
-use crate::replica::{Client, Next, Protocol, Response, VersionRow};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -373,10 +373,10 @@ fn too_many_unknown_rows_postpone_a_space_until_this_node_has_caught_up() {
         let caught_up = store.writer().unwrap().run(&spaces[0], |replica| {
             for actor in (0..).take(ROWS).map(Actor) {
                 replica.apply(&Event {
-                    dot: crate::model::Dot { actor, counter: 1 },
+                    dot: consilience_crdt::model::Dot { actor, counter: 1 },
                     previous: Hash4::UNKNOWN,
                     pattern: "p".try_into().unwrap(),
-                    writes: crate::model::Entry::default(),
+                    writes: consilience_crdt::model::Entry::default(),
                     removes: [].into(),
                     contents: Vec::new(),
                 })?;

@@ -7,11 +7,11 @@ mod seeds;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use consilience_crdt::model::SpaceName;
 use fastrand::Rng;
 use itertools::Itertools;
 
 use super::*;
-use crate::model::SpaceName;
 use crate::search::index::document::Document;
 use crate::search::index::runs::Sorter;
 use crate::search::index::update::end_of;
@@ -187,7 +187,7 @@ fn check(seed: u64) {
                     .map(|(count, term)| (term, count))
                     .collect(),
             };
-            pattern.text = Some(crate::model::Text::new(&words).unwrap());
+            pattern.text = Some(consilience_crdt::model::Text::new(&words).unwrap());
             let names = text.episodes.iter().map(ToString::to_string);
             pattern.episodes = names
                 .map(|name| crate::EpisodeId::new(&name).unwrap())

@@ -7,10 +7,10 @@ use std::collections::btree_map::Entry;
 use std::mem;
 use std::time::Instant;
 
+use consilience_crdt::model::SpaceName;
 use libp2p::PeerId;
 
 use super::{Missing, Spaces};
-use crate::model::SpaceName;
 use crate::net::proto::cluster::{Cluster, KnownNode, Wants};
 use crate::net::proto::context::{Context, Safeguard};
 use crate::net::proto::links::peer::GossipUse;

@@ -6,8 +6,8 @@ use std::mem;
 use consilience_crdt::model::SpaceName;
 use libp2p::PeerId;
 
-use super::earlier::Earlier;
 use super::offer::{ReceivedOffer, SpaceList, availability_in, set_availability};
+use super::spaces::compat::hello::Earlier;
 use super::topics::Subscription;
 use crate::net::proto::cluster::{KnownNode, Wants};
 use crate::net::proto::context::{Context, Safeguard};

@@ -6,7 +6,7 @@
 //! and loses nothing, and a new one starts over.
 //!
 //! Before version 9 of the protocol, every hello has the whole list. Both ends convert that here.
-//! If the list is too long for such a hello, `earlier.rs` chooses a part.
+//! If the list is too long for such a hello, `spaces/compat.rs` chooses a part.
 
 use std::collections::BTreeMap;
 

@@ -9,6 +9,7 @@
 
 #[cfg(feature = "internals")]
 mod checks;
+pub(super) mod compat;
 mod matching;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -252,12 +253,6 @@ impl Spaces {
         self.subscription = Subscription::default();
     }
 
-    /// Gives the next spaces their turn with earlier versions. Call this on every tick.
-    pub fn rotate_due(&mut self, cluster: &Cluster, cx: &mut Context) {
-        let (offered, now) = (self.offered.len(), cx.now.instant);
-        self.rotate_where(|earlier| earlier.is_due(offered, now), cluster, cx);
-    }
-
     /// Tells the neighbors about the changes to the offered spaces, and starts to sync those.
     /// Returns the changes.
     pub fn publish(
@@ -278,15 +273,7 @@ impl Spaces {
         if !changes.is_empty() {
             cx.network(Action::Offer(OfferUpdate::Spaces(changes.clone())));
         }
-        // An earlier version must not be told of a space that is no longer offered.
-        let has_withdrawn = changes
-            .iter()
-            .any(|(_, new)| *new == Availability::Withdrawn);
-        self.rotate_where(
-            |earlier| has_withdrawn || earlier.is_outgrown(offered),
-            cluster,
-            cx,
-        );
+        self.rotate_after(&changes, cluster, cx);
 
         self.create_missing(cx);
         self.start_pulls(cluster, cx);

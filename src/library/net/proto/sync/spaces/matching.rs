@@ -1,10 +1,9 @@
 //! Compares the spaces of this node with those that each neighbor offers, one name at a time.
 //!
-//! A space that only one of them offers is created here, gets a turn in an earlier version's hello,
-//! or is reported as being over a limit. Until then, the neighbor is not in sync.
+//! A space that only one of them offers is created here, or is reported as being over a limit.
+//! Until then, the neighbor is not in sync. `compat.rs` adds what protocols before version 9 need.
 
 use std::collections::btree_map::Entry;
-use std::mem;
 use std::time::Instant;
 
 use consilience_crdt::model::SpaceName;
@@ -14,14 +13,11 @@ use super::{Missing, Spaces};
 use crate::net::proto::cluster::{Cluster, KnownNode, Wants};
 use crate::net::proto::context::{Context, Safeguard};
 use crate::net::proto::links::peer::GossipUse;
-use crate::net::proto::output::{Action, Job};
-use crate::net::proto::sync::earlier::{Candidates, Earlier};
+use crate::net::proto::output::Job;
 use crate::net::proto::sync::neighbor::{Neighbor, Own, close_stream};
-use crate::net::proto::sync::offer::{
-    OfferUpdate, ReceivedOffer, availability_in, set_availability,
-};
+use crate::net::proto::sync::offer::{ReceivedOffer, availability_in, set_availability};
 use crate::net::proto::sync::topics::{SETTINGS, Subscription};
-use crate::net::proto::wire::{Availability, HelloLimit};
+use crate::net::proto::wire::Availability;
 use crate::spaces::{SPACES_MAX, STORED_SPACES_MAX};
 use crate::tombstone;
 
@@ -52,20 +48,20 @@ impl Spaces {
     }
 
     /// Like [`Self::reconcile`], after a change that concerns only one neighbor.
-    fn reconcile_with(&mut self, peer: PeerId, spaces: &[SpaceName], now: Instant) {
+    pub(super) fn reconcile_with(&mut self, peer: PeerId, spaces: &[SpaceName], now: Instant) {
         for space in spaces {
             self.compare(peer, space, self.own(space), now);
             self.note_change(space);
         }
     }
 
-    fn reconcile_all_with(&mut self, peer: PeerId, now: Instant) {
+    pub(super) fn reconcile_all_with(&mut self, peer: PeerId, now: Instant) {
         let spaces: Vec<_> = self.offered.keys().cloned().collect();
         self.reconcile_with(peer, &spaces, now);
     }
 
     /// Returns a neighbor. One that is new offers nothing so far.
-    fn neighbor(&mut self, peer: PeerId, now: Instant) -> &mut Neighbor {
+    pub(super) fn neighbor(&mut self, peer: PeerId, now: Instant) -> &mut Neighbor {
         if let Entry::Vacant(entry) = self.neighbors.entry(peer) {
             entry.insert(Neighbor::default());
             self.reconcile_all_with(peer, now);
@@ -87,15 +83,12 @@ impl Spaces {
     }
 
     fn compare(&mut self, peer: PeerId, space: &SpaceName, own: Own, now: Instant) {
-        // An earlier version withdraws a space as soon as it is equal.
         self.record_delivery(peer, space);
         if let Some(neighbor) = self.neighbors.get_mut(&peer) {
             let is_common = neighbor.compare(space, own);
             self.schedule.set_common(peer, space, is_common, now);
-            if let Some(earlier) = &mut neighbor.earlier {
-                earlier.reconsider(now);
-            }
         }
+        self.reconsider_turns_of(peer, now);
     }
 
     /// Updates whether a space has to be created, and records that its placement may have changed.
@@ -147,27 +140,6 @@ impl Spaces {
         self.create_missing(cx);
     }
 
-    /// Call this when an outbound stream has opened. `limit` is that of the peer's version.
-    pub fn set_hello_limit(
-        &mut self,
-        peer: PeerId,
-        limit: Option<HelloLimit>,
-        cluster: &Cluster,
-        cx: &mut Context,
-    ) {
-        let neighbor = self.neighbor(peer, cx.now.instant);
-        // The peer may have dropped a space and added it again, so nothing counts as delivered.
-        let previous = mem::replace(&mut neighbor.earlier, limit.map(Earlier::new));
-        if previous.is_none() && limit.is_none() {
-            return;
-        }
-        if previous.is_some_and(|earlier| earlier.is_rotating()) {
-            cx.network(Action::Offer(OfferUpdate::Turn(peer, None)));
-        }
-        self.rotate(peer, cluster, cx);
-        self.reconcile_all_with(peer, cx.now.instant);
-    }
-
     /// Works out which gossip a neighbor receives.
     pub fn update_topics_of(&mut self, id: PeerId, cluster: &Cluster) {
         if let Some(neighbor) = self.neighbors.get_mut(&id)
@@ -188,24 +160,16 @@ impl Spaces {
         neighbor.map(|each| each.absent(node)).into_iter().flatten()
     }
 
-    /// The spaces that are in sync with an earlier version, which may have stopped listing them.
-    pub fn delivered(&self, peer: &PeerId) -> impl Iterator<Item = &SpaceName> + use<'_> {
-        let neighbor = self.neighbors.get(peer);
-        let earlier = neighbor.and_then(|each| each.earlier.as_ref());
-        earlier.into_iter().flat_map(Earlier::delivered)
-    }
-
     /// Whether a neighbor has a replica of `space`. `None` if its list does not show that.
     pub fn is_replica(&self, peer: &PeerId, space: &SpaceName) -> Option<bool> {
         let neighbor = self.neighbors.get(peer).filter(|each| each.is_complete)?;
         if neighbor.offered.contains_key(space) {
             return Some(true);
         }
-        match &neighbor.earlier {
-            // An earlier version may list a space only while this node needs it.
-            Some(earlier) if earlier.is_delivered(space) || !self.is_offered(space) => None,
-            _ => Some(false),
+        if self.may_be_unlisted(peer, space) {
+            return None;
         }
+        Some(false)
     }
 
     /// Explains which limit keeps spaces from syncing with a neighbor, if any does. The text names
@@ -219,26 +183,7 @@ impl Spaces {
             ));
         }
 
-        let earlier = neighbor.earlier.as_ref()?;
-        let mut absent = self.absent(node).filter(|space| !is_missing(space));
-        let limit = match earlier.limit.applications {
-            Some(limit)
-                if absent.any(|space| !space.is_local() && earlier.was_presented(space))
-                    && earlier.is_full(&neighbor.offered) =>
-            {
-                format!("{limit} spaces")
-            }
-            None if absent.next().is_some()
-                && (earlier.is_rotating() || earlier.is_full(&neighbor.offered)) =>
-            {
-                format!("{} spaces, including hidden ones", earlier.limit.spaces)
-            }
-            _ => return None,
-        };
-        Some(format!(
-            "some spaces do not sync until the peer is upgraded: its version replicates at most \
-             {limit}"
-        ))
+        self.hello_limit_problem(node)
     }
 
     /// Whether only a neighbor itself can tell that it is missing no space.
@@ -249,23 +194,13 @@ impl Spaces {
         let is_selection_unknown = node.peer.accepts_placement()
             && matches!(node.wants(), Wants::Unknown)
             && !neighbor.only_here().is_empty();
-        is_selection_unknown
-            || matches!(&neighbor.earlier, Some(earlier) if earlier.may_have_more(&neighbor.offered))
+        is_selection_unknown || self.may_have_unlisted(&node.id)
     }
 
     /// Whether a neighbor may not see that this node has yet to sync spaces with it.
     pub fn has_unseen_spaces(&self, node: &KnownNode<'_>) -> bool {
         matches!(self.neighbors.get(&node.id), Some(neighbor) if !neighbor.only_there().is_empty())
             || self.is_rotating(&node.id) && self.absent(node).next().is_some()
-    }
-
-    /// Whether spaces are offered to a neighbor in turns.
-    pub fn is_rotating(&self, peer: &PeerId) -> bool {
-        let earlier = self
-            .neighbors
-            .get(peer)
-            .and_then(|each| each.earlier.as_ref());
-        earlier.is_some_and(Earlier::is_rotating)
     }
 
     /// Creates the spaces that peers offer and this node is missing, one batch at a time.
@@ -296,114 +231,5 @@ impl Spaces {
         if all_created {
             self.create_missing(cx);
         }
-    }
-
-    /// Call this when a neighbor may want other spaces than before, or has pulled some.
-    pub fn reconsider_turns(&mut self, now: Instant) {
-        let neighbors = self.neighbors.values_mut();
-        for earlier in neighbors.filter_map(|neighbor| neighbor.earlier.as_mut()) {
-            earlier.reconsider(now);
-        }
-    }
-
-    /// Call this after a commit to `space`.
-    pub(super) fn on_changed(&mut self, space: &SpaceName, now: Instant) {
-        let peers: Vec<_> = self.neighbors.keys().copied().collect();
-        for peer in peers {
-            if self.mark_undelivered(peer, space) {
-                self.reconcile_with(peer, std::slice::from_ref(space), now);
-            }
-        }
-    }
-
-    fn mark_undelivered(&mut self, peer: PeerId, space: &SpaceName) -> bool {
-        let earlier = self
-            .neighbors
-            .get_mut(&peer)
-            .and_then(|each| each.earlier.as_mut());
-        earlier.is_some_and(|earlier| earlier.mark_undelivered(space))
-    }
-
-    /// Remembers that a space is in sync with an earlier version, which may stop listing it. If it
-    /// has patterns, that would mean that it is over the version's limit.
-    fn record_delivery(&mut self, peer: PeerId, space: &SpaceName) {
-        if let Some(earlier) = self
-            .neighbors
-            .get_mut(&peer)
-            .and_then(|each| each.earlier.as_mut())
-            && matches!(self.schedule.session(&peer), Some(session) if session.is_equal(space))
-            && self.offered.contains_key(space)
-            && !self.stored.has_patterns(space)
-        {
-            earlier.mark_delivered(space);
-        }
-    }
-
-    /// Gives the next spaces their turn with each neighbor for which `is_due` holds.
-    pub(super) fn rotate_where(
-        &mut self,
-        is_due: impl Fn(&Earlier) -> bool,
-        cluster: &Cluster,
-        cx: &mut Context,
-    ) {
-        let neighbors = self.neighbors.iter();
-        let due = neighbors.filter(|(_, each)| each.earlier.as_ref().is_some_and(&is_due));
-        let peers: Vec<_> = due.map(|(peer, _)| *peer).collect();
-        for peer in peers {
-            // Only a space that the neighbor lists can be or become common.
-            let spaces: Vec<_> = self.neighbors[&peer].offered.keys().cloned().collect();
-            for space in &spaces {
-                self.record_delivery(peer, space);
-            }
-            if self.rotate(peer, cluster, cx) {
-                self.reconcile_with(peer, &spaces, cx.now.instant);
-            }
-        }
-    }
-
-    /// Chooses the spaces to list for a neighbor, and returns whether they have changed.
-    fn rotate(&mut self, peer: PeerId, cluster: &Cluster, cx: &mut Context) -> bool {
-        let Some(neighbor) = self.neighbors.get_mut(&peer) else {
-            return false;
-        };
-        let Some(earlier) = &mut neighbor.earlier else {
-            return false;
-        };
-
-        // Without an announcement, the neighbor may want any space.
-        let wants = cluster.node(peer).wants();
-        let mut live = Vec::new();
-        let [mut urgent, mut others] = [const { Vec::new() }; 2];
-        for (space, owner) in self.stored.pairs() {
-            let (Some(key), Some(Availability::Used)) =
-                (self.keys.get(space), self.offered.get(space))
-            else {
-                continue;
-            };
-            let is_live = self.stored.has_patterns(owner);
-            live.extend(is_live.then_some(space));
-
-            // A drop asks the neighbors that offer its space to take over.
-            let is_new = !earlier.is_delivered(space) || self.draining.contains(space);
-            let is_wanted = matches!(wants, Wants::Unknown)
-                || wants.contains(*key)
-                || neighbor.offered.contains_key(space);
-            if is_new && is_wanted {
-                if is_live { &mut urgent } else { &mut others }.push(space);
-            }
-        }
-        let candidates = Candidates {
-            ours: &self.offered,
-            theirs: &neighbor.offered,
-            permanent: [&self.member_list, &SETTINGS],
-            live,
-            undelivered: [urgent, others].concat(),
-        };
-        if !earlier.rotate(candidates, cx.now.instant) {
-            return false;
-        }
-        let listed = earlier.listed().cloned();
-        cx.network(Action::Offer(OfferUpdate::Turn(peer, listed)));
-        true
     }
 }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use consilience_crdt::model::SpaceName;
 
-use super::offer::{SpaceList, availability_in};
+use crate::net::proto::sync::offer::{SpaceList, availability_in};
 use crate::net::proto::wire::{Availability, HelloLimit};
 
 /// After this time, a space gives way to a waiting one. A neighbor may never accept a proposal, or

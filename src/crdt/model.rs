@@ -1,11 +1,13 @@
-//! The data model: identifiers, events, the pattern CRDT, the canonical encoding and the Merkle
-//! tree. This module performs no I/O.
+//! The data model: identifiers, events, the state of a pattern, the canonical [encoding](codec) and
+//! the [Merkle tree](merkle). These are plain values, which do not depend on a replica or its
+//! storage.
 //!
-//! A pattern is a map from [`Dot`] to [`Entry`] with observed-remove semantics. An [`Event`] writes
-//! at most one entry under its own dot and removes parts of older entries that its author has seen.
-//! [`Entries::apply`] applies an event, and [`Entries::merge`] joins two states.
+//! [`Change::plan`] turns a requested change into the writes and removals of an [`Event`]. The
+//! event writes at most one [`Entry`] under its own [`Dot`], and removes parts of older entries
+//! that its author has seen. [`Entries::apply`] applies the event, and a read resolves the entries
+//! into a [`Pattern`].
 //!
-//! Replicas that have applied the same events hold the same entries and read the same [`Pattern`].
+//! Replicas that have applied the same events hold the same entries and read the same pattern.
 //! Means and similarities use fixed-point arithmetic, so they do not depend on the platform.
 
 mod additions;

@@ -1,16 +1,17 @@
 //! The replication state machine for one space on one node: local writes, remote events, pulls and
-//! catch-up. `docs/design.md` describes the protocol.
+//! catch-up.
 //!
-//! Each pattern is a CRDT. A replica applies the events of each actor in order, so a single version
-//! vector summarizes everything it has applied. A Merkle tree over the pattern digests supports
-//! anti-entropy when a peer's log no longer has the events that are needed.
+//! A [`Replica`] applies the events of each actor in order, and an event only after those whose
+//! entries it removes. Local and remote events take the same path: the replica appends a [`Record`]
+//! to the log of its [`Storage`], and then updates the index. [`Memory`] is a storage that keeps
+//! both in memory.
 //!
-//! Local and remote events both go through `record`, which appends to the log and then updates the
-//! index. Changes become durable when the storage commits them. After a storage error the in-memory
-//! state may be ahead of the storage, so the replica refuses further records until it is reopened.
+//! Changes become durable when the storage commits them, which is the caller's responsibility.
+//! After a storage error the in-memory state may be ahead of the storage, so the replica refuses
+//! further records until it is reopened.
 //!
-//! This module performs no I/O: time, randomness and storage are passed in. Tests can disable one
-//! [`Rule`] at a time; everywhere else, `Rule::holds` is true.
+//! With the feature `internals`, tests can disable one [`Rule`] at a time. Without that feature,
+//! every rule always holds.
 
 mod apply;
 mod clones;

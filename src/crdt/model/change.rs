@@ -39,6 +39,7 @@ pub enum Change {
 }
 
 impl Change {
+    /// Returns the id of the only pattern that this change can affect.
     pub fn pattern(&self) -> &PatternId {
         match self {
             Self::Observe(observation) => &observation.pattern,

@@ -66,7 +66,13 @@ impl Compression {
 pub enum Malformed {
     /// The bytes are not the canonical encoding of the expected type.
     #[error("malformed {what}: {why}")]
-    Value { what: &'static str, why: String },
+    Value {
+        /// The name of the expected type, or "frame".
+        what: &'static str,
+        /// The reason for which the bytes were rejected.
+        why: String,
+    },
+    /// A frame header has this version instead of [`WIRE_VERSION`].
     #[error("wire version {0} is not supported (this is version {WIRE_VERSION})")]
     Version(u8),
     /// The input is not a sequence of events, or uses an unknown event version.
@@ -74,10 +80,14 @@ pub enum Malformed {
         "expected encoded changes; if a newer version of consilience wrote them, upgrade this node"
     )]
     EventVersion,
+    /// An event, a frame or a message exceeds its size limit.
     #[error("{what} is too long: {length} bytes (at most {max})")]
     TooLong {
+        /// The kind of input: "event", "frame" or "message".
         what: &'static str,
+        /// The length in bytes. For a message, it counts only the frames received so far.
         length: usize,
+        /// The limit in bytes: [`EVENT_MAX`], [`FRAME_MAX`] or [`MESSAGE_MAX`].
         max: usize,
     },
 }
@@ -186,6 +196,8 @@ pub struct Sequence<'a, T> {
 }
 
 impl<'a, T> Sequence<'a, T> {
+    /// Creates an iterator over the values in `bytes`. Each value must be canonically encoded, and
+    /// the iteration ends after the first error.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self {
             rest: bytes,

@@ -44,6 +44,7 @@ pub struct Stamp {
     /// Unix time in milliseconds.
     #[serde(deserialize_with = "time")]
     pub at: u64,
+    /// The replica that wrote the description, and whose other timestamps `at` is comparable with.
     pub by: ReplicaId,
 }
 
@@ -56,23 +57,32 @@ pub struct DescriptionParts(u8);
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 #[serde(try_from = "Encoded")]
 pub enum Content {
+    /// The vector by which the pattern is compared with others.
     Embedding(Embedding),
+    /// The full text of the pattern, which may be a [`Quote`](super::Quote).
     Text(Text),
+    /// A JSON object that the application defines.
     Metadata(Metadata),
 }
 
 /// The description parts supplied with an observation, with their content inline.
 #[derive(Clone, PartialEq, Debug, Default, Deserialize)]
 pub struct NewDescription {
+    /// A short human-readable name, or `None` to keep the pattern's label.
     pub label: Option<Label>,
+    /// The vector for similarity comparisons, or `None` to keep the pattern's embedding.
     pub embedding: Option<Embedding>,
+    /// The full text, or `None` to keep the pattern's text.
     #[serde(default)]
     pub text: Option<Text>,
+    /// An application-defined object, or `None` to keep the pattern's metadata. Objects are
+    /// replaced whole, not merged field by field.
     #[serde(default)]
     pub metadata: Option<Metadata>,
 }
 
 impl Description {
+    /// Returns the set of parts that are present. A well-formed description has at least one.
     pub fn parts(&self) -> DescriptionParts {
         let Self {
             label,
@@ -193,9 +203,13 @@ impl Serialize for Description {
 impl DescriptionParts {
     /// The bits for label, embedding, text and metadata, in that order.
     const EACH: [Self; 4] = [Self(1), Self(2), Self(4), Self(8)];
+    /// The label, the embedding, the text and the metadata.
     pub const ALL: Self = Self(15);
+    /// The set that contains only the embedding.
     pub const EMBEDDING: Self = Self(2);
+    /// The set that contains only the text.
     pub const TEXT: Self = Self(4);
+    /// The empty set, which is the default.
     pub const NONE: Self = Self(0);
 
     /// Returns the complement of this set.
@@ -280,6 +294,7 @@ impl Content {
         }
     }
 
+    /// Returns the embedding, or `None` if the blob is a text or metadata.
     pub fn into_embedding(self) -> Option<Embedding> {
         if let Self::Embedding(embedding) = self {
             Some(embedding)
@@ -288,6 +303,7 @@ impl Content {
         }
     }
 
+    /// Returns the text, or `None` if the blob is an embedding or metadata.
     pub fn into_text(self) -> Option<Text> {
         if let Self::Text(text) = self {
             Some(text)
@@ -296,6 +312,7 @@ impl Content {
         }
     }
 
+    /// Returns the metadata, or `None` if the blob is an embedding or a text.
     pub fn into_metadata(self) -> Option<Metadata> {
         if let Self::Metadata(metadata) = self {
             Some(metadata)

@@ -90,6 +90,7 @@ impl Embedding {
         not_finite.map_or(Ok(self), |at| Err(Invalid::Value(at)))
     }
 
+    /// Returns the number of values. The constructors allow 1 to [`DIMENSIONS_MAX`].
     pub fn dimensions(&self) -> usize {
         match self {
             Self::F32(values) => values.len(),
@@ -97,6 +98,7 @@ impl Embedding {
         }
     }
 
+    /// Copies the values into a new vector, and multiplies quantized values by their scale.
     pub fn to_f32(&self) -> Vec<f32> {
         match self {
             Self::F32(values) => values.to_vec(),

@@ -127,14 +127,19 @@ impl Entries {
         self.0.extend(piece.0);
     }
 
+    /// Returns the number of entries, which is the number of events whose writes still remain in
+    /// whole or in part.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
+    /// Returns whether there are no entries, in which case the pattern does not exist.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
+    /// Returns what remains of the entry that the event `dot` wrote. Returns `None` if the event
+    /// wrote nothing here, has not been applied, or has had its entry removed.
     pub fn get(&self, dot: &Dot) -> Option<&Entry> {
         self.0.get(dot)
     }
@@ -144,6 +149,7 @@ impl Entries {
         self.0.iter()
     }
 
+    /// Returns the union of the episodes of all entries, as a new set.
     pub fn episodes(&self) -> BTreeSet<EpisodeId> {
         let episodes = self.0.values().flat_map(|entry| &entry.episodes);
         episodes.cloned().collect()
@@ -236,10 +242,13 @@ impl Entries {
             .fold(DescriptionParts::NONE, DescriptionParts::or)
     }
 
+    /// Returns whether any entry refers to a text. A label does not count as a text.
     pub fn has_text(&self) -> bool {
         self.descriptions().any(|each| each.text.is_some())
     }
 
+    /// Iterates over the descriptions of all entries, in the order of their dots rather than by
+    /// rank.
     pub fn descriptions(&self) -> impl Iterator<Item = &Description> {
         self.0
             .values()

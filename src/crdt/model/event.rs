@@ -15,7 +15,10 @@ use super::opinion::Opinion;
 /// The data that one event adds to a pattern, stored under the event's dot.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Entry {
+    /// The episodes that the event cited, except those that later events have removed from this
+    /// entry.
     pub episodes: BTreeSet<EpisodeId>,
+    /// The opinion that the event wrote, or `None` if it wrote none or the opinion was removed.
     pub opinion: Option<Opinion>,
     /// Boxed to keep entries small, since most have no description.
     #[serde(deserialize_with = "well_formed")]
@@ -77,6 +80,8 @@ impl Entry {
             .flat_map(|description| description.contents())
     }
 
+    /// Returns whether the entry has no episodes, no opinion and no description. A pattern drops
+    /// such an entry.
     pub fn is_empty(&self) -> bool {
         self.episodes.is_empty() && self.opinion.is_none() && self.description.is_none()
     }
@@ -150,11 +155,16 @@ impl Entry {
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 #[serde(from = "Fields")]
 pub struct Event {
+    /// The event's actor and sequence number. Its entry is stored under this dot.
     pub dot: Dot,
     /// The hash of the previous event of the same actor; 0 for the first.
     pub previous: Hash4,
+    /// The id of the only pattern that the event changes.
     pub pattern: PatternId,
+    /// The entry to add, which is empty if the event only removes.
     pub writes: Entry,
+    /// The removals from older entries, by the dot of each. A replica applies this event only after
+    /// the events with those dots.
     pub removes: BTreeMap<Dot, Removed>,
     /// The description's content blobs that the pattern did not already have.
     pub contents: Vec<Content>,
@@ -245,18 +255,24 @@ impl From<Fields> for Event {
 pub struct Removed {
     /// The older event's hash, which disambiguates a dot that two processes have used.
     pub hash: Hash4,
+    /// The parts to remove. The rest of the entry stays.
     pub parts: Parts,
 }
 
 /// Parts of an [`Entry`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Parts {
+    /// The whole entry, whatever it contains.
     #[serde(rename = "a")]
     All,
+    /// Only the parts that the fields select. Parts that the entry lacks are ignored.
     #[serde(rename = "s")]
     Some {
+        /// The selected episodes, which may be none.
         episodes: BTreeSet<EpisodeId>,
+        /// Whether the entry's opinion is selected.
         opinion: bool,
+        /// The selected parts of the entry's description.
         description: DescriptionParts,
     },
 }

@@ -52,11 +52,13 @@ impl Actor {
         Self::new(author.0 << 40 | random >> 24)
     }
 
-    /// Whether this actor is from [`Actor::restoring`] with `author`.
+    /// Whether this actor is from `Actor::restoring` with `author`.
     pub fn restores(self, author: ReplicaId) -> bool {
         Self::restoring(author, self.0 << 24) == self
     }
 
+    /// Returns whether this actor writes for an engine rather than manually. A tag in the top 24
+    /// bits of the id records that.
     pub fn is_engine(self) -> bool {
         self.engine_actor() == self
     }
@@ -112,6 +114,8 @@ impl ReplicaId {
         matches!(self.0 >> 48, NAMED | YIELDED)
     }
 
+    /// Returns whether this id comes from [`ReplicaId::from_name`]. The id of a store that has
+    /// yielded its name to a clone does not.
     pub fn is_named(self) -> bool {
         self.0 >> 48 == NAMED
     }
@@ -342,13 +346,13 @@ impl SpaceName {
 // These methods serve the library, and are not part of its API.
 #[doc(hidden)]
 impl SpaceName {
-    /// Returns the name of a cluster's membership space; see `net/member_list.rs`.
+    /// Returns the name of a cluster's membership space; see the library's `net/member_list.rs`.
     pub fn membership_space(cluster: Digest) -> Self {
         Self(format!("{MEMBERS}{cluster}").into())
     }
 
-    /// Returns the name of this space's tombstone space; see `tombstone/record.rs`. `digest` is the
-    /// digest of this space's name.
+    /// Returns the name of this space's tombstone space; see the library's `tombstone/record.rs`.
+    /// `digest` is the digest of this space's name.
     pub fn tombstone_space(&self, digest: Digest) -> Self {
         // An extra dot marks the tombstones of a local space, which are not replicated.
         let dot = if self.is_local() { "." } else { "" };
@@ -361,7 +365,7 @@ impl SpaceName {
         Self(format!("{REMOVED}{digest}").into())
     }
 
-    /// Returns the name of the space behind `Cluster::settings`.
+    /// Returns the name of the space behind the library's `Cluster::settings`.
     pub fn settings() -> Self {
         let hash = blake3::hash(b"\0consilience 2 settings");
         Self::hidden(Digest(

@@ -18,6 +18,8 @@ use super::ids::{Digest, Key};
 use super::size::{Size, TotalSize};
 use crate::model::codec::digest;
 
+/// The most keys that a leaf holds. The root digest depends on this number, so all replicas must
+/// use the same one.
 pub const LEAF_MAX: usize = 16;
 
 /// The path to a node: the nibbles that all its keys start with. Empty for the root.
@@ -105,14 +107,18 @@ impl Default for Node {
 }
 
 impl Tree {
+    /// Returns the number of keys, in constant time.
     pub fn len(&self) -> usize {
         self.root.len()
     }
 
+    /// Returns whether the tree has no keys.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
+    /// Returns the digest of the whole tree, which covers every key and pattern digest. Hashes only
+    /// the nodes that have changed since they were last hashed.
     pub fn root(&self) -> Digest {
         self.root.digest()
     }

@@ -28,8 +28,11 @@ const CLOCK_SKEW: u64 = 60_000;
 /// The result of a consolidation run for one pattern.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Observation {
+    /// The id of the observed pattern, which is created if it does not exist.
     pub pattern: PatternId,
+    /// The episodes to cite, which may be none. The pattern keeps the episodes that it already has.
     pub episodes: BTreeSet<EpisodeId>,
+    /// The parts of the description to write, or `None` to keep the current ones.
     pub description: Option<NewDescription>,
     /// The optional confidence, and the strength (how well the episodes agree).
     pub opinion: Option<(Option<Ratio>, Ratio)>,

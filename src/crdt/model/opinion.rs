@@ -23,6 +23,7 @@ const BILLION: f64 = 1e9;
 pub struct Ratio(u32);
 
 impl Ratio {
+    /// The greatest ratio, which represents exactly 1.
     pub const ONE: Self = Self(1 << 30);
 
     /// Rounds to the nearest ratio, clamping to the range 0 to 1. Fails for NaN and infinity.
@@ -77,6 +78,7 @@ pub fn system_time(milliseconds: u64) -> SystemTime {
 /// The author of a local write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Author {
+    /// The replica id that the write records in its opinion and in the stamp of its description.
     pub id: ReplicaId,
     /// The start of the current incarnation in Unix milliseconds: when the store was last opened on
     /// a different disk or after a reboot. An earlier opinion may still be the current opinion of a
@@ -110,6 +112,7 @@ impl From<ReplicaId> for Author {
 /// One replica's assessment of a pattern. Supersedes that replica's earlier opinions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Opinion {
+    /// The replica that holds this opinion. Only its newest opinion counts in a [`Summary`].
     pub replica: ReplicaId,
     /// The replica's confidence. `None` requires format 3.
     pub confidence: Option<Ratio>,

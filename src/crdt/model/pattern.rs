@@ -32,8 +32,7 @@ use super::observation::Observation;
 use super::opinion::{Opinion, Summary, newest_opinions, summaries, system_time};
 use super::part::Part;
 
-/// An immutable map of all patterns in a space by id, returned by
-/// `Space::snapshot`.
+/// An immutable map of all patterns in a space by id, returned by the library's `Space::snapshot`.
 pub type Snapshot = Arc<BTreeMap<PatternId, Arc<Pattern>>>;
 
 /// A pattern as seen by applications. Identical on all replicas that have the same events.
@@ -102,6 +101,8 @@ pub struct Sources {
     /// Whether the read has left out deleted episodes or quotes that are still stored.
     #[serde(skip)]
     pub is_redacted: bool,
+    /// Whether the episodes are listed, packed or omitted. This field is not serialized, so a
+    /// decoded pattern always counts as listed.
     #[serde(skip)]
     pub form: EpisodeForm,
 }
@@ -109,8 +110,10 @@ pub struct Sources {
 /// Where the episodes of a [`Pattern`] are: see `pattern/large.rs`.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub enum EpisodeForm {
+    /// [`Pattern::episodes`] has all episodes. Applications see only this form.
     #[default]
     Listed,
+    /// The episodes are packed here to save memory, and [`Pattern::episodes`] is empty.
     Packed(PackedEpisodes),
     /// The pattern was read without them.
     Omitted,
@@ -129,6 +132,7 @@ impl Sources {
 
 /// The change to a pattern in which engines have only added episodes and replaced their opinions.
 pub struct Growth {
+    /// The episodes that the new events cite. The pattern may have cited some of them before.
     pub added: BTreeSet<EpisodeId>,
     /// The number of all episodes. It can differ from that implied by `added` if the pattern was
     /// changing while it was read.
@@ -151,7 +155,8 @@ impl Pattern {
     }
 
     /// Returns the id of each replica that has written a confidence or strength, and when it last
-    /// did so. A store reports its own id as `Status::replica`. Any member can forge these values.
+    /// did so. A store reports its own id as the library's `Status::replica`. Any member can forge
+    /// these values.
     pub fn observers(&self) -> impl Iterator<Item = (String, SystemTime)> {
         let opinions = self.sources.opinions.iter();
         opinions.map(|opinion| (opinion.replica.to_string(), system_time(opinion.at)))

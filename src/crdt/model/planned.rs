@@ -12,7 +12,9 @@ use super::opinion::Opinion;
 /// The writes and removals needed to carry out a [`Change`](super::Change).
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Planned {
+    /// The entry to add under the event's dot, which is empty if the plan only removes.
     pub writes: Entry,
+    /// The parts to remove from older entries, by the dot of each entry.
     pub removes: BTreeMap<Dot, Parts>,
     /// The description's content blobs that the pattern does not have yet.
     pub contents: Vec<Content>,

@@ -32,6 +32,7 @@ pub enum Error {
     Replaced,
 }
 
+/// The result of a replica operation, whose error type defaults to [`Error`](enum@Error).
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Converts a corruption error (`InvalidData`) to `Ok(None)`, and passes other errors through.

@@ -37,7 +37,11 @@ pub struct Memory {
 
 /// Random access to patterns in a file. Embeddings and texts are addressed separately.
 pub trait Archive: Debug + Send + Sync {
+    /// Reads the pattern at a position that was passed to [`Memory::of`]. The caller fills in
+    /// [`Stored::digest`].
     fn pattern(&self, at: Position) -> io::Result<Stored>;
+    /// Reads the embedding, text or metadata at `at`, which is the [`Place::record`] of one of an
+    /// archived pattern's contents.
     fn content(&self, at: Position) -> io::Result<Content>;
 }
 

@@ -280,6 +280,8 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.is_fast_path || self.digests.contains(key)
     }
 
+    /// The log and the index of this replica. The index may lag behind the replica if
+    /// [`Replica::has_failed`] is true.
     pub fn storage(&self) -> &S {
         &self.storage
     }

@@ -28,7 +28,9 @@ pub type Position = u64;
 pub enum Record {
     /// A local or remote change to one pattern.
     Event {
+        /// The event, with the embeddings, texts and metadata that it carries.
         event: Event,
+        /// The event's [hash](crate::model::codec::event_hash) in the chain of its actor.
         hash: Hash4,
     },
     /// A state fetched by a catch-up. Has no effect until the `CatchUp` record.
@@ -38,13 +40,16 @@ pub enum Record {
     Contents(PatternId, Vec<Content>),
     /// Event hashes fetched by a catch-up. Has no effect until the `CatchUp` record.
     Hashes(Vec<EventHashes>),
+    /// Commits the states, contents and hashes that a catch-up has fetched, and starts their merge.
     CatchUp(CatchUp),
     /// The whole state of a pattern, written before older records about it are dropped, or when a
     /// lost pattern is restored.
     Snapshot {
+        /// The pattern's key in the index and the Merkle tree.
         key: Key,
         /// The state; `None` if the pattern does not exist.
         state: Option<State>,
+        /// The pattern's marker if it is lost, and otherwise `None`.
         lost: Option<Lost>,
     },
     /// The snapshot before this record has restored a lost pattern. Only watchers need to know.
@@ -123,13 +128,17 @@ impl Record {
 /// The CRDT state of one pattern, with embeddings and texts that the receiver may need.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct State {
+    /// The pattern's id, from which its key and the digests of its contents are derived.
     pub pattern: PatternId,
+    /// The live entries, which refer to embeddings, texts and metadata by digest.
     pub entries: Entries,
     /// Some or all of the embeddings and texts that the entries reference.
     pub contents: Vec<Content>,
 }
 
 impl State {
+    /// Drops the embeddings, texts and metadata that no entry refers to. Hashes each of them to
+    /// find out.
     pub fn drop_unreferenced_contents(&mut self) {
         let referenced = self.entries.contents();
         self.contents
@@ -145,9 +154,11 @@ impl State {
 /// The hashes of the events of one actor that follow the event `after`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EventHashes {
+    /// The actor that wrote all of these events.
     pub actor: Actor,
     /// The number of the event before the first hash.
     pub after: u64,
+    /// The hashes of consecutive events, starting with the event numbered `after + 1`.
     pub hashes: Vec<Hash4>,
 }
 
@@ -237,6 +248,7 @@ pub enum Theirs {
 /// digest, and a peer can restore it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Lost {
+    /// The pattern's id, or `None` if only its key is known.
     pub pattern: Option<PatternId>,
     /// The events that the lost entries contained. A peer that has all of them can restore it.
     /// Empty if the pattern has all its entries, and lacks only contents.
@@ -253,6 +265,7 @@ pub struct Lost {
 /// The location of an embedding or text in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Place {
+    /// The log position of the record that contains the embedding or text.
     pub record: Position,
     /// The zero-based index among the record's contents.
     pub number: u32,
@@ -334,8 +347,11 @@ pub(super) fn check_all_contents(
 /// A pattern in the index.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Stored {
+    /// The pattern's id, which cannot be recovered from its key.
     pub pattern: PatternId,
+    /// The live entries, with all of their episodes.
     pub entries: Entries,
+    /// The log locations of the embeddings, texts and metadata that the entries refer to.
     pub contents: Places,
     /// The digest of the entries. Stored separately, before the serialized fields.
     #[serde(skip)]
@@ -366,6 +382,8 @@ impl Stored {
         pattern_size(length, self.contents.values())
     }
 
+    /// Returns the digest and the size for the Merkle tree. Measures the encoding of the entries,
+    /// but does not hash them again.
     pub fn leaf(&self) -> Leaf {
         Leaf {
             digest: Some(self.digest),
@@ -379,6 +397,7 @@ impl Stored {
 pub struct Leaf {
     /// `None` if the digest is stale: see `digests.rs`.
     pub digest: Option<Digest>,
+    /// About how many bytes the pattern takes in the log. No digest covers the size.
     pub size: Size,
 }
 
@@ -396,8 +415,11 @@ impl Leaf {
 /// [`Stored`], it must never be written back.
 #[derive(Clone, Debug)]
 pub struct Excerpt {
+    /// The id of the pattern that was read.
     pub pattern: PatternId,
+    /// The live entries, which lack some episodes if `omitted` is set.
     pub entries: Entries,
+    /// The log locations of the embeddings, texts and metadata that the entries refer to.
     pub contents: Places,
     /// `None` if `entries` has all episodes.
     pub omitted: Option<Omitted>,
@@ -457,6 +479,7 @@ pub enum IndexChange {
     Versions(Versions),
     /// A lost pattern; `None` if it is restored.
     Lost(Key, Option<Lost>),
+    /// The new cursor of the merge in progress; `None` if the merge has finished.
     Merge(Option<Merge>),
     /// A fetched state whose catch-up has not been committed yet.
     Fetched(Key, Fetched),
@@ -474,6 +497,7 @@ pub enum IndexChange {
 /// The index row of a fetched state that has not been merged yet.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Fetched {
+    /// The log position of the [`Record::Fetched`] that contains the state.
     pub position: Position,
     /// The digest of its entries.
     pub digest: Digest,
@@ -506,11 +530,20 @@ pub struct Loaded {
     /// Set on the fast open path, which skips the slow read of the digests. The replica then
     /// supports only writes.
     pub is_fast_path: bool,
+    /// The markers of the lost patterns. A marker under the highest key means that the log was
+    /// damaged, so any pattern may be incomplete.
     pub lost: BTreeMap<Key, Lost>,
+    /// The cursor of an unfinished merge, or `None` if no merge is in progress.
     pub merge: Option<Merge>,
+    /// The states that a catch-up has fetched, and that have not been merged yet.
     pub fetched: BTreeMap<Key, Fetched>,
+    /// The actors that two processes are known to have used.
     pub forks: BTreeSet<Actor>,
+    /// For each actor, the counter after which its events are foreign: their opinions have this
+    /// replica's id, but a clone wrote them.
     pub foreign: BTreeMap<Actor, u64>,
+    /// The index contains the effect of all records before this position.
+    /// [`Replica::open`](super::Replica::open) replays the log from here.
     pub position: Position,
 }
 
@@ -588,6 +621,8 @@ pub trait Storage {
     fn load(&self) -> io::Result<Loaded>;
     /// The hash of an applied event, even if its record has been compacted away.
     fn hash(&self, dot: &Dot) -> io::Result<Hash4>;
+    /// Reads a whole pattern from the index, or returns `None` if the index has no such pattern. An
+    /// error of the kind [`io::ErrorKind::InvalidData`] means that the stored pattern is damaged.
     fn pattern(&self, key: &Key) -> io::Result<Option<Stored>>;
     /// Reads a pattern with at least the first episode at or after each of `sought`. That shows
     /// whether the pattern cites an episode, or any with a prefix.
@@ -615,7 +650,7 @@ pub trait Storage {
         self.pattern(key).map(InPlace::Small)
     }
     /// Applies changes to the index. The changes are written in order of row kind, and a crash
-    /// preserves a prefix of that order: see `storage/index/rows.rs`.
+    /// preserves a prefix of that order: see the library's `storage/index/rows.rs`.
     fn apply(&mut self, rows: Vec<IndexChange>) -> io::Result<()>;
     /// Blocks until all earlier index changes are durable.
     fn sync_index(&mut self) -> io::Result<()>;

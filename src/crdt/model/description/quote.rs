@@ -8,8 +8,12 @@ const END: char = '⟧';
 /// The most characters that a quote keeps of its episode.
 const CHARS_MAX: usize = 2000;
 
+/// A parsed text that belongs to an episode, and disappears with it. The last line of such a text
+/// names the episode, as a JSON string between `⟦` and `⟧`.
 pub struct Quote<'a> {
+    /// The id of the quoted episode. Parsing does not check that the id is valid.
     pub episode: String,
+    /// The text before the last line. [`Quote::format`] keeps at most 2,000 characters of it.
     pub words: &'a str,
 }
 

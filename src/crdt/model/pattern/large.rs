@@ -93,7 +93,7 @@ impl Pattern {
         }
     }
 
-    /// See [`PackedEpisodes::added_to_highest`]. Returns `None` unless both patterns are packed.
+    /// See `PackedEpisodes::added_to_highest`. Returns `None` unless both patterns are packed.
     pub fn added_to_highest(&self, earlier: &Self, count: usize) -> Option<Vec<EpisodeId>> {
         self.packed()?.added_to_highest(earlier.packed()?, count)
     }

@@ -44,7 +44,7 @@ pub enum FieldValue {
 }
 
 /// A value and its author. Returned by [`Pattern::values`](super::Pattern::values) and by
-/// `PastChange::values`.
+/// the library's `PastChange::values`.
 #[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
 pub struct WrittenValue {

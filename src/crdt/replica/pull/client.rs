@@ -97,6 +97,8 @@ impl Client {
         }
     }
 
+    /// Whether no pull is in progress, so that [`Client::pull`] can start one. A client that is
+    /// still discarding the responses to an abandoned pull is not idle.
     pub fn is_idle(&self) -> bool {
         matches!(self.stage, Stage::Idle)
     }

@@ -42,6 +42,7 @@ pub enum Protocol {
 /// One actor's entry in a version vector. A row with zero events marks a forked actor.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct VersionRow {
+    /// The actor whose events this row counts.
     pub actor: Actor,
     /// The number of the actor's events that have been applied.
     pub events: u64,
@@ -169,6 +170,7 @@ impl Request {
 /// The patterns of a client below one node of the tree.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Listing {
+    /// The path to the node, with which the keys of all listed patterns start.
     pub node: Prefix,
     /// The first 8 bytes of the digest of each pattern, ordered by key.
     #[serde(with = "serde_bytes")]
@@ -224,6 +226,7 @@ pub enum Response {
     /// Like `States`, if any of the pieces ends an abridged state: see `abridged.rs`.
     #[serde(rename = "o")]
     Abridged {
+        /// [`Piece`] values, encoded one after the other.
         #[serde(with = "serde_bytes")]
         pieces: Vec<u8>,
         /// The total length of the omitted episode ids. They count toward the limits on the size of
@@ -256,7 +259,7 @@ pub enum Response {
     /// The states, versions and hashes before this message were read atomically.
     #[serde(rename = "x")]
     Finished {
-        /// See [`crate::replica::storage::CatchUp::has_lost_records`].
+        /// See [`crate::replica::CatchUp::has_lost_records`].
         has_lost_records: bool,
     },
     /// Too much had changed to read the states atomically. The client repeats
@@ -290,6 +293,7 @@ impl Response {
 /// A pattern state, or one chunk of a large state.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Piece {
+    /// The pattern's id, with the entries and contents that this piece carries.
     pub state: State,
     /// Whether the next piece belongs to the same pattern.
     pub continues: bool,

@@ -124,7 +124,7 @@ jobs:
       - uses: ./.github/actions/rust
       # The job `sources` has verified the crates, so no build script runs with the token.
       - run: |
-          for crate in consilience consilience-memory consilience-cli; do
+          for crate in consilience-crdt consilience consilience-memory consilience-cli; do
             # On the first attempt, an existing version could be someone else's, so it is an error.
             if ((GITHUB_RUN_ATTEMPT > 1)) && cargo info --registry crates-io "$crate@$(.ci/version)"; then
               continue

@@ -1,8 +1,8 @@
 //! Keeps the spaces of a store in sync with those of its peers.
 //!
 //! A cluster is defined by a secret key, without which a connection ends before any protocol is
-//! negotiated. New events spread by gossip, and pulls (see [`consilience_crdt::replica`]) fetch whatever
-//! gossip misses.
+//! negotiated. New events spread by gossip, and pulls (see [`consilience_crdt::replica`]) fetch
+//! whatever gossip misses.
 //!
 //! All decisions are made by [`proto`], a state machine without I/O. The `driver` feeds it with
 //! events from the libp2p `transport` and from the store, and performs its outputs. The driver runs

@@ -1,5 +1,5 @@
-//! Tests of the crate `consilience-crdt` alone, on replicas in memory: the laws of the merge, pulls,
-//! Merkle anti-entropy and forks.
+//! Tests of the crate `consilience-crdt` alone, on replicas in memory: the laws of the merge,
+//! pulls, Merkle anti-entropy and forks.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod abridged;

@@ -1,5 +1,5 @@
-//! Full-text search in many languages. Each file in `tests/search/questions` has 50 similar notes and ten
-//! questions, each with the note that answers it.
+//! Full-text search in many languages. Each file in `tests/search/questions` has 50 similar notes
+//! and ten questions, each with the note that answers it.
 
 use std::fs;
 use std::path::Path;

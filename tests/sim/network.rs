@@ -1,8 +1,8 @@
 //! Deterministic simulation of the network state machine.
 //!
-//! Every node runs the real [`State`](consilience::net::proto::State), on one thread and in virtual time.
-//! The simulator plays the driver, the transport and the store. A seed determines a history of
-//! commands and faults. Safety properties are checked throughout, and the cluster must converge
+//! Every node runs the real [`State`](consilience::net::proto::State), on one thread and in virtual
+//! time. The simulator plays the driver, the transport and the store. A seed determines a history
+//! of commands and faults. Safety properties are checked throughout, and the cluster must converge
 //! once the faults end. In a [`Scenario`] every node replicates all spaces, and in a
 //! [`Rebalancing`] each has its own set.
 //!

@@ -1,7 +1,7 @@
 //! Tests that run hostile peers against a real process. The peers share no code with it: they are
 //! written from the description of the wire format in `src/library/net/transport/swarm.rs`,
-//! `src/library/net/proto/wire.rs`, `src/library/net/transport/gossip/message.rs`, `src/crdt/model/codec.rs` and
-//! `src/crdt/replica/pull/message.rs`.
+//! `src/library/net/proto/wire.rs`, `src/library/net/transport/gossip/message.rs`,
+//! `src/crdt/model/codec.rs` and `src/crdt/replica/pull/message.rs`.
 //!
 //! Most tests start a [`Victim`] and call [`Victim::survives`] for each attack, which also checks
 //! the victim's memory usage. The attacks in this file run with the oldest and the newest version

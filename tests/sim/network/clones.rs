@@ -1,8 +1,9 @@
 //! Plays `transport/clone_handshake.rs`: runs the clone handshake, and restarts the clone that
 //! yields.
 //!
-//! The real [`Greeter`](consilience::net::proto::clones::Greeter)s assign the roles. Each end learns the
-//! result after its own delay, so handshakes can overlap, and a node can crash in between.
+//! The real [`Greeter`](consilience::net::proto::clones::Greeter)s assign the roles. Each end
+//! learns the result after its own delay, so handshakes can overlap, and a node can crash in
+//! between.
 
 use consilience::net::proto::backoff::back_off;
 use consilience::net::proto::membership::clone_detection::Role;

@@ -25,9 +25,10 @@ impl Pattern {
     /// Returns every current value with its author, including the concurrent values that the
     /// pattern's fields hide or average. A value appears once for each replica that wrote it.
     ///
-    /// The list is in the order of [`Field`](super::value::Field), and a value that the pattern shows
-    /// precedes its rivals. A belief lists each field of the member from which it takes that field.
-    /// If an earlier version has the store open, only the texts and the opinions are complete.
+    /// The list is in the order of [`Field`](super::value::Field), and a value that the pattern
+    /// shows precedes its rivals. A belief lists each field of the member from which it takes that
+    /// field. If an earlier version has the store open, only the texts and the opinions are
+    /// complete.
     pub fn values(&self) -> Vec<WrittenValue> {
         let mut writes = Vec::new();
         for opinion in &self.sources.opinions {

@@ -2,7 +2,8 @@
 //!
 //! A link has two sync streams, one opened by each node. The opener sends `StreamMessage`s,
 //! starting with its `Hello`, and the other node answers requests with `Response`s. Both are sent
-//! in [frames](consilience_crdt::model::codec::frames). `outbound.rs` and `inbound.rs` implement the two ends.
+//! in [frames](consilience_crdt::model::codec::frames). `outbound.rs` and `inbound.rs` implement
+//! the two ends.
 
 use std::io;
 

@@ -27,8 +27,8 @@ pub enum Detail {
     /// kind are pooled in one entry, which is faster and resolves to the same
     /// [`Pattern`](crate::Pattern).
     Episodes,
-    /// Like `Head` for more than [`large_episodes`](consilience_crdt::model::large_episodes), and otherwise
-    /// like `Episodes`.
+    /// Like `Head` for more than [`large_episodes`](consilience_crdt::model::large_episodes), and
+    /// otherwise like `Episodes`.
     FewEpisodes,
     /// The exact entries.
     Entries,

@@ -58,8 +58,8 @@ impl PatternRows<'_> {
         Ok(())
     }
 
-    /// See [`Storage::apply_in_place`](consilience_crdt::replica::Storage::apply_in_place). `now` is the end
-    /// of the log.
+    /// See [`Storage::apply_in_place`](consilience_crdt::replica::Storage::apply_in_place). `now`
+    /// is the end of the log.
     pub fn apply_in_place(
         &self,
         event: &Event,

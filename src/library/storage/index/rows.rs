@@ -20,7 +20,8 @@ pub enum Kind {
     Foreign = 0,
     /// Keyed by pattern key: a lost pattern. The [`BLOCKS`] follow the rows of this kind.
     Lost,
-    /// Keyed by pattern [`Key`](consilience_crdt::model::Key): a small pattern, or the head of a large one.
+    /// Keyed by pattern [`Key`](consilience_crdt::model::Key): a small pattern, or the head of a
+    /// large one.
     Pattern,
     /// Keyed by actor and row number, with one row for every [`EVENTS`] events: see [`Events`].
     Events,

@@ -44,7 +44,7 @@ pub fn space(number: usize) -> SpaceName {
 pub fn cite(pattern: usize, episode: usize) -> (Change, u64) {
     let pattern = PatternId::new(&format!("p{pattern}")).unwrap();
     let episode = EpisodeId::new(&format!("e{episode}")).unwrap();
-    (Change::Cite(pattern, [episode].into()), 1)
+    (Change::CiteMissing(pattern, [episode].into()), 1)
 }
 
 impl Files for CountingLog {

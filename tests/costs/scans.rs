@@ -103,7 +103,7 @@ fn an_erasure_does_not_read_a_pattern_for_each_of_its_events() {
     let _guard = exclusive();
     assert_growth(20, 15, |size| {
         let cite = |number| {
-            Change::Cite(
+            Change::CiteMissing(
                 id(0),
                 [EpisodeId::new(&format!("e{number}")).unwrap()].into(),
             )

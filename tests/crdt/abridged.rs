@@ -23,7 +23,7 @@ fn episodes(numbers: Range<usize>) -> BTreeSet<EpisodeId> {
 }
 
 fn cite(replica: &mut Replica<Memory>, belief: usize, numbers: Range<usize>) {
-    let change = Change::Cite(pattern(&belief.to_string()), episodes(numbers));
+    let change = Change::CiteMissing(pattern(&belief.to_string()), episodes(numbers));
     replica.write(&change, 1).unwrap();
 }
 

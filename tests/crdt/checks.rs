@@ -11,7 +11,7 @@ use crate::support::{Link, ask, copy, episodes, pattern, replica, with_past_writ
 const EQUAL: Outcome = Outcome::UpToDate { has_all: true };
 
 fn cite(replica: &mut Replica<Memory>, episode: &str) {
-    let change = Change::Cite(pattern("p"), episodes(&[episode]));
+    let change = Change::CiteMissing(pattern("p"), episodes(&[episode]));
     replica.write(&change, 1).unwrap();
 }
 

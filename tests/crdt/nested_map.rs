@@ -45,7 +45,7 @@ fn a_map_of_orswots_revives_a_removed_member_depending_on_the_merge_order() {
 
 #[test]
 fn replicas_keep_the_member_removed_in_every_merge_order() {
-    let cite = |episode| Change::Cite(pattern(KEY), episodes(&[episode]));
+    let cite = |episode| Change::CiteMissing(pattern(KEY), episodes(&[episode]));
     let [mut a, mut b, mut c] = [1, 2, 3].map(replica);
     a.write(&cite("old"), 0).unwrap();
     b.pull_from(&mut a).unwrap();

@@ -66,13 +66,13 @@ impl Node {
                 let members = observation.episodes.iter().map(member);
                 model.add_all(members.chain([(id.clone(), Part::Opinion)]), add)
             }
-            Change::Add(_, episodes) => model.add_all(episodes.iter().map(member), add),
+            Change::CiteAgain(_, episodes) => model.add_all(episodes.iter().map(member), add),
             Change::Retract(_, episodes) => model.rm_all(episodes.iter().map(member), remove),
             Change::Remove(_) => {
                 let members = model.read().val.into_iter();
                 model.rm_all(members.filter(|(pattern, _)| pattern == id), remove)
             }
-            Change::Cite(..) | Change::Withdraw(_) | Change::Undo(..) => {
+            Change::CiteMissing(..) | Change::Withdraw(_) | Change::Undo(..) => {
                 unreachable!("not an operation on a set")
             }
         }
@@ -149,7 +149,7 @@ fn random_change(random: &mut Random, step: u32) -> Change {
             weight: Some(step + 1),
             at: None,
         }),
-        2 | 3 => Change::Add(id, episodes),
+        2 | 3 => Change::CiteAgain(id, episodes),
         4 | 5 => Change::Retract(id, episodes),
         _ => Change::Remove(id),
     }

@@ -174,7 +174,7 @@ fn a_backup_from_before_a_fork_resurrects_nothing() {
     let mut clone = resume(&original, 9);
     for (replica, id) in [(&mut original, "a"), (&mut clone, "b")] {
         replica
-            .write(&Change::Cite(pattern(id), episodes(&["e"])), 1)
+            .write(&Change::CiteMissing(pattern(id), episodes(&["e"])), 1)
             .unwrap();
     }
     original.write(&Change::Remove(pattern("3")), 2).unwrap();
@@ -218,7 +218,7 @@ fn a_backup_reveals_that_a_node_was_rolled_back() {
 
     let mut rolled_back = replica(1);
     let other = rolled_back
-        .write(&Change::Cite(pattern("new"), episodes(&["e"])), 3)
+        .write(&Change::CiteMissing(pattern("new"), episodes(&["e"])), 3)
         .unwrap();
     assert_eq!(other[0].dot, first.dot);
 
@@ -244,7 +244,7 @@ fn a_catch_up_that_begins_during_a_rewrite_finishes_without_restarting() {
         let mut local = copy(&peer, 2);
         for number in 0..40 {
             // The fetched states share their embeddings with records before the cut.
-            let change = Change::Cite(pattern(&format!("{number}")), episodes(&["new"]));
+            let change = Change::CiteMissing(pattern(&format!("{number}")), episodes(&["new"]));
             peer.write(&change, 1).unwrap();
         }
         peer.truncate(u64::MAX).unwrap();
@@ -273,7 +273,7 @@ fn a_catch_up_that_begins_during_a_rewrite_finishes_without_restarting() {
 
 #[test]
 fn a_crash_while_a_rewrite_deletes_its_files_brings_no_removed_pattern_back() {
-    let cite = |episode| Change::Cite(pattern("p"), episodes(&[episode]));
+    let cite = |episode| Change::CiteMissing(pattern("p"), episodes(&[episode]));
     let [mut local, mut peer] = [1, 2].map(replica);
     let mut stale = replica(3);
     let events = stale.write(&cite("removed by the merge"), 1).unwrap();
@@ -313,7 +313,7 @@ fn a_crash_while_a_rewrite_deletes_its_files_brings_no_removed_pattern_back() {
 fn a_resumed_rewrite_keeps_what_a_fetched_state_shares_with_a_removed_pattern() {
     let mut peer = with_patterns(1, 1);
     let mut local = copy(&peer, 2);
-    let cite = Change::Cite(pattern("0"), episodes(&["new"]));
+    let cite = Change::CiteMissing(pattern("0"), episodes(&["new"]));
     peer.write(&cite, 1).unwrap();
     peer.truncate(u64::MAX).unwrap();
 

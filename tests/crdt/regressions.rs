@@ -43,10 +43,10 @@ fn a_merge_succeeds_even_if_its_result_exceeds_the_limits() {
 
     let mut a = replica(1);
     let mut b = replica(2);
-    a.write(&Change::Cite(pattern("p"), ids(0..EPISODES_MAX)), 1)
+    a.write(&Change::CiteMissing(pattern("p"), ids(0..EPISODES_MAX)), 1)
         .unwrap();
     b.write(
-        &Change::Cite(pattern("p"), ids(EPISODES_MAX..2 * EPISODES_MAX)),
+        &Change::CiteMissing(pattern("p"), ids(EPISODES_MAX..2 * EPISODES_MAX)),
         1,
     )
     .unwrap();
@@ -61,7 +61,10 @@ fn a_merge_succeeds_even_if_its_result_exceeds_the_limits() {
     );
 
     // A local write is rejected with a specific error. Retractions and other patterns still work.
-    let refused = a.write(&Change::Cite(pattern("p"), episodes(&["one more"])), 2);
+    let refused = a.write(
+        &Change::CiteMissing(pattern("p"), episodes(&["one more"])),
+        2,
+    );
     assert!(
         matches!(refused, Err(Error::Invalid(Invalid::Episodes(_)))),
         "{refused:?}"
@@ -152,7 +155,7 @@ fn a_pattern_lost_on_all_replicas_can_be_abandoned() {
         ));
     }
 
-    a.write(&Change::Cite(pattern("p"), episodes(&["two"])), 3)
+    a.write(&Change::CiteMissing(pattern("p"), episodes(&["two"])), 3)
         .unwrap();
     a.accept_loss().unwrap();
     b.pull_from(&mut a).unwrap();

@@ -19,7 +19,7 @@ pub use self::seeds::seeds;
 pub fn with_past_writers(id: u64, writers: u64) -> Replica<Memory> {
     let mut replica = replica(id);
     let mut event: Event = self::replica(99)
-        .write(&Change::Cite(pattern("old"), episodes(&["e"])), 1)
+        .write(&Change::CiteMissing(pattern("old"), episodes(&["e"])), 1)
         .unwrap()
         .remove(0);
     for writer in 0..writers {

@@ -49,7 +49,7 @@ impl Node {
     }
 
     fn cite(&mut self, id: &str) {
-        let change = Change::Cite(pattern(id), episodes(&["episode"]));
+        let change = Change::CiteMissing(pattern(id), episodes(&["episode"]));
         self.replica.write(&change, 1).unwrap();
     }
 

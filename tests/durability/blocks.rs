@@ -43,7 +43,7 @@ struct Node {
 impl Node {
     fn new() -> Self {
         let mut node = Self::open(TemporaryFiles::default(), CrashingIndex::default(), 1).unwrap();
-        node.write(&Change::Cite(pattern("first"), episodes(&["e"])));
+        node.write(&Change::CiteMissing(pattern("first"), episodes(&["e"])));
         node.index.sync().unwrap();
         node
     }
@@ -161,7 +161,7 @@ impl History {
                 Change::Undo(id, dots.filter(|_| random.percent(30)).collect())
             }
             4..16 => Change::Retract(id, named),
-            16..28 => Change::Cite(id, named),
+            16..28 => Change::CiteMissing(id, named),
             _ => Change::Observe(Observation {
                 pattern: id,
                 episodes: named,
@@ -359,7 +359,7 @@ fn the_random_changes_catch_a_planted_bug_in_each_rule_of_recovery() {
 
 fn cite(id: &PatternId, numbers: impl IntoIterator<Item = usize>) -> Change {
     let episode = |number| EpisodeId::new(&format!("{number:03}")).unwrap();
-    Change::Cite(id.clone(), numbers.into_iter().map(episode).collect())
+    Change::CiteMissing(id.clone(), numbers.into_iter().map(episode).collect())
 }
 
 #[test]

@@ -103,7 +103,7 @@ fn history(space: &SpaceName) -> (TemporaryFiles, Vec<CrashingIndex>, Digest) {
         indexes.push(index.copy());
     };
 
-    let cite = |id, episode| Change::Cite(pattern(id), episodes(&[episode]));
+    let cite = |id, episode| Change::CiteMissing(pattern(id), episodes(&[episode]));
     own.write(&cite("p", "first"), 1).unwrap();
     commit();
     own.rewrite_log().unwrap();
@@ -160,7 +160,7 @@ fn history_of_two_files(space: &SpaceName) -> (TemporaryFiles, Vec<CrashingIndex
     let mut indexes = Vec::new();
     let mut events = Vec::new();
     for (number, id) in CITED.into_iter().enumerate() {
-        let change = Change::Cite(pattern(id), episodes(&[id]));
+        let change = Change::CiteMissing(pattern(id), episodes(&[id]));
         own.write(&change, 1).unwrap();
         let mut disk = lock(&disk);
         events.push(disk.log().end() - 1);

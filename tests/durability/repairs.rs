@@ -48,7 +48,7 @@ fn replay(directory: &Path, seed: u64) -> (Arc<Mutex<Disk>>, SpaceReplica) {
 }
 
 fn cite(id: &str) -> Change {
-    Change::Cite(pattern(id), episodes(&["episode"]))
+    Change::CiteMissing(pattern(id), episodes(&["episode"]))
 }
 
 #[test]

@@ -60,7 +60,7 @@ fn space() -> SpaceName {
 fn opening_finishes_an_interrupted_merge() {
     let mut peer = replica(7);
     for number in 0..500 {
-        let cite = Change::Cite(pattern(&number.to_string()), episodes(&["e"]));
+        let cite = Change::CiteMissing(pattern(&number.to_string()), episodes(&["e"]));
         peer.write(&cite, 1).unwrap();
     }
     peer.truncate(peer.storage().log_end()).unwrap();
@@ -235,7 +235,7 @@ fn truncating_does_not_copy_the_records_of_other_spaces() {
     for number in 0..1_000 {
         other
             .write(
-                &Change::Cite(pattern(&format!("{number}")), episodes(&["e"])),
+                &Change::CiteMissing(pattern(&format!("{number}")), episodes(&["e"])),
                 1,
             )
             .unwrap();
@@ -707,7 +707,7 @@ fn a_damaged_log_without_its_index_deletes_nothing_elsewhere() {
 
         for time in 0..60 {
             let id = pattern(&format!("{}", random.below(8)));
-            let cite = Change::Cite(id, episodes(&[&format!("{time}")]));
+            let cite = Change::CiteMissing(id, episodes(&[&format!("{time}")]));
             let peer = random.below(2);
             match random.below(16) {
                 0..=3 => drop(store.replica.write(&cite, time).unwrap()),
@@ -870,7 +870,7 @@ fn a_pull_after_a_bulk_write_sends_all_rows_instead_of_scanning_the_log() {
 
 #[test]
 fn patterns_that_a_peer_restores_during_a_repair_survive_a_replay() {
-    let cite = |id: &str| Change::Cite(pattern(id), episodes(&["e"]));
+    let cite = |id: &str| Change::CiteMissing(pattern(id), episodes(&["e"]));
     let folder = tempfile::tempdir().unwrap();
     let mut store = Store::open(folder.path(), MemoryIndex::default(), 1);
     for id in ["before", "damaged", "after"] {

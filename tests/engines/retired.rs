@@ -109,7 +109,7 @@ fn a_request_that_names_no_pattern_is_due_again_after_each_damage() {
 
     for id in ["p", "q"].map(|id| PatternId::new(id).unwrap()) {
         review().carry_out(&mut &writer, |_, _| Ok(())).unwrap();
-        let cite = Change::Cite(id.clone(), ["1".try_into().unwrap()].into());
+        let cite = Change::CiteMissing(id.clone(), ["1".try_into().unwrap()].into());
         writer.write(&space, vec![(cite, 0)]).unwrap();
         assert!(!review().is_due());
 

@@ -69,13 +69,16 @@ fn a_pull_stays_within_its_cost_budget() {
     // Write with a second actor, so that the version vector has two entries.
     equal = copy(&equal, 2);
     equal
-        .write(&Change::Cite(pattern(&name(0)), episodes(&["second"])), 1)
+        .write(
+            &Change::CiteMissing(pattern(&name(0)), episodes(&["second"])),
+            1,
+        )
         .unwrap();
 
     let write = |replica: &mut Replica<Memory>, change| {
         assert_eq!(replica.write(&change, 2).unwrap().len(), 1);
     };
-    let cite = |index| Change::Cite(pattern(&name(index)), episodes(&["episode-new"]));
+    let cite = |index| Change::CiteMissing(pattern(&name(index)), episodes(&["episode-new"]));
     let retract = |index| Change::Retract(pattern(&name(index)), episodes(&[&episode(index, 0)]));
     let one_percent = |change: &dyn Fn(usize) -> Change| {
         cost(&equal, |server| {

@@ -24,7 +24,7 @@ fn events() -> Vec<Event> {
     let mut replica = replica(1);
     let changes = [
         observe("rain", &["walk", "run"], "walks after rain", &[0.5, -0.25]),
-        Change::Cite(pattern("rain"), episodes(&["swim"])),
+        Change::CiteMissing(pattern("rain"), episodes(&["swim"])),
         Change::Retract(pattern("rain"), episodes(&["run"])),
         observe("rain", &["walk"], "rain", &[0.5, -0.25]),
         Change::Remove(pattern("rain")),

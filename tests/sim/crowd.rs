@@ -493,7 +493,7 @@ impl Crowd {
     pub fn spread(&mut self) -> u32 {
         let Some(writer) = self.pick() else { return 0 };
         let number = self.random.below(1 << 30);
-        let change = Change::Cite(pattern(number), [episode(0)].into());
+        let change = Change::CiteMissing(pattern(number), [episode(0)].into());
         if let Some(replica) = &mut self
             .members
             .get_mut(&writer)

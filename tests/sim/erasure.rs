@@ -192,7 +192,7 @@ impl History {
         let marker = checks::format_marker(self.written);
 
         let change = if self.random.percent(25) {
-            Change::Cite(pattern, [EpisodeId::new(&marker)?].into())
+            Change::CiteMissing(pattern, [EpisodeId::new(&marker)?].into())
         } else {
             Change::Observe(Observation {
                 pattern,

@@ -24,7 +24,7 @@ pub fn rounds(nodes: usize, failing: u64, seed: u64) -> u32 {
         })
         .collect();
 
-    let change = Change::Cite(
+    let change = Change::CiteMissing(
         super::cluster::pattern(0),
         [super::cluster::episode(0)].into(),
     );

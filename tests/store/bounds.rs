@@ -164,7 +164,7 @@ fn the_log_stays_within_its_bound_in_random_histories() {
                 6 => {
                     let episode = |index| EpisodeId::new(&format!("{step}-{index:040}")).unwrap();
                     for index in 0..50 {
-                        let cite = Change::Cite(pattern("large"), [episode(index)].into());
+                        let cite = Change::CiteMissing(pattern("large"), [episode(index)].into());
                         node.write(number, [cite]);
                     }
                 }

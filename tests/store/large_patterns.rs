@@ -24,7 +24,7 @@ fn cite(
     writer
         .write(
             space,
-            vec![(Change::Cite(pattern(id), episodes.collect()), 1)],
+            vec![(Change::CiteMissing(pattern(id), episodes.collect()), 1)],
         )
         .is_ok()
 }

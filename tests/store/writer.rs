@@ -20,7 +20,7 @@ fn a_full_disk_only_refuses_writes() {
     writer.create_space(&name).unwrap();
     let cite = |number: u32| {
         let episodes = [EpisodeId::new(&number.to_string()).unwrap()].into();
-        let change = model::Change::Cite(PatternId::new("p").unwrap(), episodes);
+        let change = model::Change::CiteMissing(PatternId::new("p").unwrap(), episodes);
         writer.write(&name, vec![(change, 1)])
     };
     let episodes = || {
@@ -142,7 +142,7 @@ fn reject_batches(seed: u64) {
     writer.create_space(&name).unwrap();
     let cite = |id: &str, episodes: std::ops::Range<usize>| {
         let episodes = episodes.map(|number| EpisodeId::new(&number.to_string()).unwrap());
-        model::Change::Cite(PatternId::new(id).unwrap(), episodes.collect())
+        model::Change::CiteMissing(PatternId::new(id).unwrap(), episodes.collect())
     };
     let state = |writer: &Writer| {
         let read = |replica: &mut SpaceReplica| {
@@ -187,7 +187,7 @@ fn received_events_produce_a_commit_notification_without_events() {
         writer.create_space(&space).unwrap();
     }
 
-    let cite = model::Change::Cite(PatternId::new("p").unwrap(), support::episodes(&["e"]));
+    let cite = model::Change::CiteMissing(PatternId::new("p").unwrap(), support::episodes(&["e"]));
     from.write(&space, vec![(cite, 0)]).unwrap();
     let events = from
         .run(&space, |replica| {

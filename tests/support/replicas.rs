@@ -120,7 +120,7 @@ pub fn random_change(random: &mut Random) -> Change {
             let embedding = [1.0, random.pick(&[0.0, 1.0, 2.0])];
             observe(&id, &[first, second], random.pick(&["x", "y"]), &embedding)
         }
-        5 => Change::Cite(pattern(&id), episodes(&[first, second])),
+        5 => Change::CiteMissing(pattern(&id), episodes(&[first, second])),
         6 | 7 => Change::Retract(pattern(&id), episodes(&[first])),
         _ => Change::Remove(pattern(&id)),
     }

@@ -23,7 +23,8 @@ pub enum Change {
     /// Records the result of a consolidation run.
     Observe(Observation),
     /// Adds the episodes that the pattern does not cite yet.
-    Cite(PatternId, BTreeSet<EpisodeId>),
+    #[serde(rename = "Cite")]
+    CiteMissing(PatternId, BTreeSet<EpisodeId>),
     /// Removes episodes. An engine can only remove episodes that engines added.
     Retract(PatternId, BTreeSet<EpisodeId>),
     /// Removes every entry of the pattern that this replica has observed.
@@ -34,8 +35,10 @@ pub enum Change {
     /// by engines.
     Undo(PatternId, BTreeSet<Dot>),
     /// Adds episodes under a new dot, even those that the pattern cites, so that they survive a
-    /// concurrent removal. Earlier versions cannot decode it, so it has a call of its own.
-    Add(PatternId, BTreeSet<EpisodeId>),
+    /// concurrent removal. Earlier versions cannot decode this variant, so it has a call of its
+    /// own.
+    #[serde(rename = "Add")]
+    CiteAgain(PatternId, BTreeSet<EpisodeId>),
 }
 
 impl Change {
@@ -43,8 +46,8 @@ impl Change {
     pub fn pattern(&self) -> &PatternId {
         match self {
             Self::Observe(observation) => &observation.pattern,
-            Self::Cite(pattern, _)
-            | Self::Add(pattern, _)
+            Self::CiteMissing(pattern, _)
+            | Self::CiteAgain(pattern, _)
             | Self::Retract(pattern, _)
             | Self::Remove(pattern)
             | Self::Withdraw(pattern)
@@ -105,7 +108,7 @@ impl Change {
             Self::Observe(observation) => {
                 observation.plan(digests, entries, cited, author, is_foreign, now)
             }
-            Self::Cite(_, episodes) => {
+            Self::CiteMissing(_, episodes) => {
                 let known = if author.is_engine {
                     &cited.episodes
                 } else {
@@ -113,7 +116,7 @@ impl Change {
                 };
                 add(entries, episodes.difference(known).cloned().collect())
             }
-            Self::Add(_, episodes) => add(entries, episodes.clone()),
+            Self::CiteAgain(_, episodes) => add(entries, episodes.clone()),
             Self::Retract(_, episodes) => {
                 let retractable =
                     entries.written_by(|actor| !author.is_engine || actor.is_engine());

@@ -44,9 +44,9 @@ impl Change {
         static NONE: BTreeSet<EpisodeId> = BTreeSet::new();
         match self {
             Self::Observe(observation) => Some(&observation.episodes),
-            Self::Cite(_, episodes) | Self::Add(_, episodes) | Self::Retract(_, episodes) => {
-                Some(episodes)
-            }
+            Self::CiteMissing(_, episodes)
+            | Self::CiteAgain(_, episodes)
+            | Self::Retract(_, episodes) => Some(episodes),
             Self::Withdraw(_) => Some(&NONE),
             Self::Remove(_) | Self::Undo(..) => None,
         }

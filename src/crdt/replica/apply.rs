@@ -477,7 +477,7 @@ mod tests {
             let storage = Memory::default();
             Replica::open("space", ReplicaId(id), storage, Box::new(move || id)).unwrap()
         });
-        let both = Change::Cite(id.clone(), &first | &second);
+        let both = Change::CiteMissing(id.clone(), &first | &second);
         for event in a.write(&both, 0).unwrap() {
             b.apply(&event).unwrap();
         }

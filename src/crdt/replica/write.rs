@@ -70,7 +70,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         if is_lost
             && !matches!(
                 change,
-                Change::Observe(_) | Change::Cite(..) | Change::Add(..)
+                Change::Observe(_) | Change::CiteMissing(..) | Change::CiteAgain(..)
             )
         {
             return Err(Error::Lost(pattern.clone()));

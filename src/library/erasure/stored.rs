@@ -147,7 +147,7 @@ pub fn write<I: ErasureIo>(
 /// Returns the change that adds episodes to a pattern.
 pub fn cite(id: &PatternId, episodes: impl IntoIterator<Item = String>) -> Result<Change, Invalid> {
     let episodes = episodes.into_iter().map(|episode| EpisodeId::new(&episode));
-    Ok(Change::Cite(
+    Ok(Change::CiteMissing(
         id.clone(),
         episodes.collect::<Result<_, _>>()?,
     ))

@@ -153,7 +153,7 @@ impl Report {
         let is_accepted = result.is_ok();
         match (change, result) {
             (_, Err(error)) => self.refused.push((change.pattern().to_string(), error)),
-            (Change::Observe(_) | Change::Cite(..), Ok(Some(_))) => {
+            (Change::Observe(_) | Change::CiteMissing(..), Ok(Some(_))) => {
                 self.ids.insert(change.pattern().clone());
                 self.changed = self.ids.len();
             }

@@ -99,7 +99,7 @@ pub fn plan<S: Storage>(
         if let Some(decision) = wanted {
             let suffix = random()?;
             let episode = EpisodeId::new(&format!("{}{suffix:016x}", prefix(*decision)))?;
-            changes.push(Change::Cite(id, [episode].into()));
+            changes.push(Change::CiteMissing(id, [episode].into()));
         }
     }
 

@@ -371,10 +371,10 @@ calls! {
     /// Like `Restore`, for states that the space has just merged.
     reissue = Reissue(space: SpaceName, states: Arc<Vec<State>>) -> (), Write, LONG, encode, Nothing
         => writer.reissue(space, states)?;
-    /// Like `Write`, for a [`Change::Add`] at a time in Unix milliseconds.
+    /// Writes one [`Change::CiteAgain`]. The time `at` is in Unix milliseconds.
     add = Add(space: SpaceName, id: PatternId, episodes: BTreeSet<EpisodeId>, at: u64)
         -> usize, Write, LONG, encode, Nothing
-        => writer.write(&space, vec![(Change::Add(id, episodes), at)])?;
+        => writer.write(&space, vec![(Change::CiteAgain(id, episodes), at)])?;
 
     // Older forms of `SearchWhere` and `SimilarWhere`. Only `remote/older.rs` creates them.
     search = Search(space: SpaceName, words: String, count: usize)

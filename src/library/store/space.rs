@@ -174,7 +174,7 @@ impl Space {
         episodes: impl IntoIterator<Item = E>,
     ) -> Result<()> {
         let pattern = PatternId::new(pattern.as_ref())?;
-        self.change(Change::Cite(pattern, parse_ids(episodes)?))
+        self.change(Change::CiteMissing(pattern, parse_ids(episodes)?))
             .map(drop)
     }
 

@@ -165,7 +165,8 @@ pub fn observe(pattern: &Pattern, episodes: impl IntoIterator<Item = EpisodeId>)
 /// Returns the updates that add old episodes or markers to a tombstone.
 pub fn cite(id: &PatternId, episodes: impl IntoIterator<Item = EpisodeId>) -> Vec<Change> {
     let episodes = Vec::from_iter(episodes);
-    let update = |chunk: &[EpisodeId]| Change::Cite(id.clone(), chunk.iter().cloned().collect());
+    let update =
+        |chunk: &[EpisodeId]| Change::CiteMissing(id.clone(), chunk.iter().cloned().collect());
     episodes.chunks(UPDATE_SIZE).map(update).collect()
 }
 

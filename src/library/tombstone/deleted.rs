@@ -61,7 +61,7 @@ impl ErasedHeader {
         let id = PatternId::new(Self::ID)?;
         let others = self.times.iter().copied().filter(|time| *time != now);
         Ok([
-            Change::Cite(
+            Change::CiteMissing(
                 id.clone(),
                 [Marker::SpaceErasedAt(now).to_episode()?].into(),
             ),
@@ -93,7 +93,7 @@ impl Erased {
         let markers: Vec<_> = markers.collect();
         let mut updates = self.append(&markers, nonce)?;
         let flag = Marker::HasDeletions.to_episode()?;
-        updates.push(Change::Cite(
+        updates.push(Change::CiteMissing(
             PatternId::new(ErasedHeader::ID)?,
             [flag].into(),
         ));

@@ -314,12 +314,15 @@ impl Erased {
                 size += next.size();
                 let salted = next.with_salt(&salt, shared);
                 if event.len() + salted.len() > UPDATE_SIZE {
-                    updates.push(Change::Cite(salt.clone(), std::mem::take(&mut event)));
+                    updates.push(Change::CiteMissing(
+                        salt.clone(),
+                        std::mem::take(&mut event),
+                    ));
                 }
                 event.extend(to_episodes(salted));
             }
             if !event.is_empty() {
-                updates.push(Change::Cite(salt, event));
+                updates.push(Change::CiteMissing(salt, event));
             }
         }
         Ok(updates)
@@ -370,7 +373,7 @@ mod tests {
         fn apply(&mut self, updates: Vec<Change>, has_hints: bool) {
             let mut changed = Vec::new();
             for update in updates {
-                let Change::Cite(id, mut markers) = update else {
+                let Change::CiteMissing(id, mut markers) = update else {
                     panic!("a sentinel only grows");
                 };
                 markers.retain(|each| {

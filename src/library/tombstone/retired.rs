@@ -67,14 +67,14 @@ impl RetiredHeader {
             let (bucket, marker) = locate(salt, id.as_str())?;
             buckets.entry(bucket).or_default().insert(marker);
         }
-        let cite = |(bucket, markers)| Change::Cite(bucket, markers);
+        let cite = |(bucket, markers)| Change::CiteMissing(bucket, markers);
         let mut updates: Vec<_> = buckets.into_iter().map(cite).collect();
 
         let header = PatternId::new(Self::ID)?;
         let added = to_episodes([Marker::Salt(salt), Marker::Revision(&nonce)]);
         let mut replaced = self.0.clone();
         replaced.retain(|marker| matches!(Marker::parse(marker), Some(Marker::Revision(_))));
-        updates.push(Change::Cite(header.clone(), added.collect()));
+        updates.push(Change::CiteMissing(header.clone(), added.collect()));
         if !replaced.is_empty() {
             updates.push(Change::Retract(header, replaced));
         }

@@ -108,7 +108,7 @@ impl TombstoneIndex {
             let ahead: Vec<_> = ahead.take(SIZE_MAX.saturating_sub(size)).collect();
             survivors.extend(markers(kind, &ahead));
         }
-        updates.push(Change::Cite(id.clone(), survivors));
+        updates.push(Change::CiteMissing(id.clone(), survivors));
         updates
     }
 

@@ -95,7 +95,10 @@ impl Threshold {
             cosine: &self.0.to_string(),
             nonce: &nonce_text(nonce),
         };
-        let mut changes = vec![Change::Cite(id.clone(), to_episodes([marker]).collect())];
+        let mut changes = vec![Change::CiteMissing(
+            id.clone(),
+            to_episodes([marker]).collect(),
+        )];
 
         let replaced: BTreeSet<EpisodeId> = markers(seen).cloned().collect();
         if !replaced.is_empty() {

@@ -62,7 +62,7 @@ pub fn updates_for(change: &Change, at: u64, source: &mut impl Source, nonce: u6
             updates =
                 write_updates(source, &new.pattern, &new.episodes, text, nonce).unwrap_or_default();
         }
-        Change::Cite(id, episodes) | Change::Add(id, episodes) => {
+        Change::CiteMissing(id, episodes) | Change::CiteAgain(id, episodes) => {
             updates = write_updates(source, id, episodes, None, nonce).unwrap_or_default();
         }
         Change::Withdraw(_) | Change::Undo(..) => {}

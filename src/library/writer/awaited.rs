@@ -73,7 +73,10 @@ impl WriterThread {
         self.create_space(&records)?;
         self.write(
             &records,
-            &[(Change::Cite(PatternId::new(space.as_str())?, rows), 0)],
+            &[(
+                Change::CiteMissing(PatternId::new(space.as_str())?, rows),
+                0,
+            )],
         )
         .map(drop)
     }

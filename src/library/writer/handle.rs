@@ -347,7 +347,7 @@ mod tests {
         let space = SpaceName::new("default").unwrap();
         let write = |writer: &Writer, id| {
             let episodes = [consilience_crdt::model::EpisodeId::new("e").unwrap()].into();
-            let change = Change::Cite(PatternId::new(id).unwrap(), episodes);
+            let change = Change::CiteMissing(PatternId::new(id).unwrap(), episodes);
             assert_eq!(writer.write(&space, vec![(change, 1)]).unwrap(), 1);
         };
 
@@ -417,7 +417,7 @@ mod tests {
         let cite = |number| {
             let episodes = [consilience_crdt::model::EpisodeId::new("e").unwrap()].into();
             let id = PatternId::new(&format!("p{number}")).unwrap();
-            (Change::Cite(id, episodes), 1)
+            (Change::CiteMissing(id, episodes), 1)
         };
 
         let space = create("a");

@@ -578,7 +578,7 @@ mod tests {
 
         let space = SpaceName::new("s").unwrap();
         let id = PatternId::new("p").unwrap();
-        let change = Change::Cite(id.clone(), [EpisodeId::new("e").unwrap()].into());
+        let change = Change::CiteMissing(id.clone(), [EpisodeId::new("e").unwrap()].into());
         writer.create_space(&space).unwrap();
         writer.replica(&space).unwrap().write(&change, 1).unwrap();
         writer.commit().unwrap();
@@ -617,7 +617,7 @@ mod tests {
         let added = peer.key(&new);
         let episodes = [EpisodeId::new("e").unwrap()].into();
         peer.write(&Change::Remove(old), 2).unwrap();
-        peer.write(&Change::Cite(new, episodes), 2).unwrap();
+        peer.write(&Change::CiteMissing(new, episodes), 2).unwrap();
 
         // Without its events, the peer sends states, and the merge is the last record of the log.
         peer.rewrite_log().unwrap();

@@ -162,7 +162,7 @@ fn a_pending_merge_is_part_of_a_drop_and_prevents_a_confirmation() {
     let mut peer = support::replica(7);
     for number in 0..500 {
         let id = support::pattern(&number.to_string());
-        peer.write(&Change::Cite(id, support::episodes(&["e"])), 1)
+        peer.write(&Change::CiteMissing(id, support::episodes(&["e"])), 1)
             .unwrap();
     }
     peer.truncate(peer.storage().log_end()).unwrap();

@@ -17,7 +17,7 @@ use super::{add, assert_dropped, begin, corrupt, drop_space, finish, name, note,
 use crate::support::{self, seeds};
 
 fn cite(writer: &Writer, space: &str, id: &str) -> Result<usize, Error> {
-    let change = Change::Cite(support::pattern(id), support::episodes(&["e"]));
+    let change = Change::CiteMissing(support::pattern(id), support::episodes(&["e"]));
     writer.write(&name(space), vec![(change, 1)])
 }
 

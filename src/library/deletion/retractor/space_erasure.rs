@@ -213,7 +213,7 @@ fn write(
 
     let records = records()?;
     let id = PatternId::new(space.as_str())?;
-    let mut changes = vec![(Change::Cite(id.clone(), added), 0)];
+    let mut changes = vec![(Change::CiteMissing(id.clone(), added), 0)];
     if !removed.is_empty() {
         changes.push((Change::Retract(id, removed), 0));
     }

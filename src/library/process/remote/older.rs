@@ -125,7 +125,7 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
         }
         // Such a lock holder records only the episodes that are new.
         Call::Add(space, id, episodes, at) => {
-            let citation = vec![(Change::Cite(id.clone(), episodes.clone()), *at)];
+            let citation = vec![(Change::CiteMissing(id.clone(), episodes.clone()), *at)];
             Reply::Add(holder.call(&Call::write(space.clone(), citation.into()))?)
         }
         Call::Candidates(..) => Reply::Candidates(None),

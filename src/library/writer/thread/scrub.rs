@@ -124,7 +124,7 @@ mod tests {
             writer.create_space(space).unwrap();
             for number in 0..episodes {
                 let episode = EpisodeId::new(&number.to_string()).unwrap();
-                let change = Change::Cite(PatternId::new("p").unwrap(), [episode].into());
+                let change = Change::CiteMissing(PatternId::new("p").unwrap(), [episode].into());
                 writer.replica(space).unwrap().write(&change, 1).unwrap();
             }
         }

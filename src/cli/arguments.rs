@@ -22,7 +22,7 @@ use crate::commands::patterns::{changes, erase, queries, threshold};
 use crate::commands::replication::forget::Forget;
 use crate::commands::replication::{exchange, join, placement, remote, serve, service};
 use crate::commands::{maintenance, team};
-use crate::node::scope::Selection;
+use crate::node::scope::SpaceOptions;
 use crate::options::{Cli, ClusterKey, Since, ratio};
 use crate::stores::source::Source;
 
@@ -277,7 +277,7 @@ pub enum Verb {
         #[arg(long)]
         rotate: bool,
         #[command(flatten)]
-        selection: Selection,
+        selection: SpaceOptions,
         #[command(flatten)]
         key: ClusterKey,
     },

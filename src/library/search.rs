@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex};
 use fixedbitset::FixedBitSet;
 
 pub use self::filter::Filter;
-pub use self::filter::selection::Selection;
+pub use self::filter::selection::PatternSelection;
 use self::index::SearchIndex;
 use self::index::background::Background;
 use self::index::indexes::Indexes;
@@ -106,7 +106,7 @@ impl Search {
         space: &SpaceName,
         query: &[f32],
         count: usize,
-        selection: &Selection,
+        selection: &PatternSelection,
         accept: impl Fn(&PatternId) -> bool,
     ) -> Result<Vec<SearchHit>> {
         if let Some(position) = query.iter().position(|value| !value.is_finite()) {
@@ -139,7 +139,7 @@ impl Search {
         space: &SpaceName,
         words: &str,
         count: usize,
-        selection: &Selection,
+        selection: &PatternSelection,
     ) -> Result<Vec<SearchHit>> {
         self.search(space, false, |index| {
             over_fetch(
@@ -160,7 +160,7 @@ impl Search {
         space: &SpaceName,
         words: &str,
         count: usize,
-        selection: &Selection,
+        selection: &PatternSelection,
     ) -> Result<Vec<TextMatch>> {
         let best = self
             .indexes
@@ -180,11 +180,11 @@ impl Search {
         space: &SpaceName,
         index: &SearchIndex,
         words: &str,
-        selection: &Selection,
+        selection: &PatternSelection,
     ) -> Result<impl Fn(usize) -> Result<Vec<(PatternId, f32)>>> {
         // Only the required fields, such as a user, restrict the ranking itself. A pattern that the
         // rest of the selection rules out can still boost another one.
-        let required = Selection::of_fields(selection.filter.indexed_part().fields.as_ref());
+        let required = PatternSelection::of_fields(selection.filter.indexed_part().fields.as_ref());
         let sources = self.selected(space, index, &required)?;
         let among = self.selected(space, index, selection)?;
         Ok(move |count| Ok(index.top_matches(words, count, sources.as_ref(), among.as_ref())?))
@@ -195,7 +195,7 @@ impl Search {
     pub fn candidates(
         &self,
         space: &SpaceName,
-        selection: &Selection,
+        selection: &PatternSelection,
     ) -> Result<Option<Vec<PatternId>>> {
         self.search(space, false, |index| {
             let Some(mut numbers) = self
@@ -215,18 +215,18 @@ impl Search {
         &self,
         space: &SpaceName,
         id: &PatternId,
-        selection: &Selection,
+        selection: &PatternSelection,
     ) -> Result<Option<Pattern>> {
         let pattern = self.writer.get_readable(space, id)?;
         Ok(pattern.filter(|pattern| selection.includes(pattern)))
     }
 
-    /// See [`Selection::candidates`].
+    /// Calls [`PatternSelection::candidates`] with the index of `space`.
     fn selected(
         &self,
         space: &SpaceName,
         index: &SearchIndex,
-        selection: &Selection,
+        selection: &PatternSelection,
     ) -> Result<Option<FixedBitSet>> {
         selection.candidates(index, |episode| {
             self.documents_citing(space, index, &[episode.clone()].into())

@@ -94,10 +94,10 @@ fn write(space: &Space, model: &mut Model, expected: &mut Expected, count: usize
 }
 
 /// A filter, an episode to cite, and which pattern numbers they select.
-type Selection = (Filter, Option<&'static str>, fn(usize) -> bool);
+type FilterCase = (Filter, Option<&'static str>, fn(usize) -> bool);
 
 fn check(space: &Space, model: &mut Model, expected: &Expected, context: &str) {
-    let selections: [Selection; 6] = [
+    let selections: [FilterCase; 6] = [
         (Filter::all([]), None, |_| true),
         (Filter::equals("half", 1), None, |n| n % 2 == 1),
         (Filter::one_of("rare", [3, 4]), None, |n| {

@@ -17,7 +17,7 @@ use crate::ui::terminal::{Streams, confirm_if_interactive, is_interactive, say};
 // The options that limit a node to some spaces, as alternatives to `--space`. This is not a doc
 // comment, because clap would turn it into help text.
 #[derive(clap::Args)]
-pub struct Selection {
+pub struct SpaceOptions {
     /// Replicate only this space and those from `placement add`. Can be repeated [default: the
     /// spaces that `join` has saved, or else all]
     #[arg(long, value_name = "SPACE")]
@@ -27,7 +27,7 @@ pub struct Selection {
     no_spaces: bool,
 }
 
-impl Selection {
+impl SpaceOptions {
     /// The filter that these options or `--space` ask for. Fails if both are given.
     pub fn filter(&self, cli: &Cli) -> Result<Filter> {
         if self.replicate.is_empty() && !self.no_spaces {

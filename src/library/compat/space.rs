@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::types::{Belief, Query};
 use crate::deletion::Shows;
-use crate::search::Selection;
+use crate::search::PatternSelection;
 use crate::search::over_fetch;
 use crate::store::parse_ids;
 use crate::writer::Result;
@@ -52,7 +52,7 @@ impl Space {
         accept: impl Fn(&PatternId) -> bool,
     ) -> Result<Vec<(Pattern, f32)>> {
         let hits = self.read_locally(Shows::content, |local| {
-            let all = Selection::of_fields(None);
+            let all = PatternSelection::of_fields(None);
             local
                 .search
                 .similar(&self.name, query, count, &all, &accept)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use consilience_crdt::model::{Change, Pattern, PatternId, Snapshot, SpaceName};
 
 use super::retractor::Retractor;
-use crate::search::{Search, Selection};
+use crate::search::{PatternSelection, Search};
 use crate::tombstone::{BY_MEANING, Related, TombstoneIndex, Tombstones, holds_digests, space_of};
 use crate::writer::{Changes, Cursor, Result, Writer, lock, random};
 
@@ -208,7 +208,7 @@ impl Lookup<'_> {
             self.space,
             embedding,
             SURVIVORS_MAX,
-            &Selection::of_fields(None),
+            &PatternSelection::of_fields(None),
             is_included,
         )?;
         let cosine_min = self.tombstones.threshold().cosine() - COSINE_TOLERANCE;

@@ -28,7 +28,7 @@ use super::request::{LONG, SHORT, call_enum, decode};
 use super::status::{Incarnations, QuickStatus, Status};
 use crate::deletion::{EngineWrites, Shows, SpaceErasure, continuations};
 use crate::erasure::{self, Erasure, Progress, Review};
-use crate::search::{SearchHit, Selection};
+use crate::search::{PatternSelection, SearchHit};
 use crate::writer::{
     Changes, Cursor, Damage, DumpChanges, DumpEnd, DumpStart, Latencies, Page, PastChange,
     ReadMode, Reported, Result, SpaceReplica, Writes,
@@ -260,11 +260,11 @@ calls! {
     check_index = CheckIndex -> usize, Read, LONG, encode, Nothing
         => writer.check_index()?.mismatches;
     /// Full-text search within a selection.
-    search_where = SearchWhere(space: SpaceName, words: String, count: usize, among: Selection)
+    search_where = SearchWhere(space: SpaceName, words: String, count: usize, among: PatternSelection)
         -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
         => search.full_text(&space, &words, count, &among)?;
     /// Vector search within a selection.
-    similar_where = SimilarWhere(space: SpaceName, query: Vec<f32>, count: usize, among: Selection)
+    similar_where = SimilarWhere(space: SpaceName, query: Vec<f32>, count: usize, among: PatternSelection)
         -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
         => search.similar(&space, &query, count, &among, |_| true)?;
     /// Returns a number that changes when the space is dropped and added again.
@@ -304,7 +304,7 @@ calls! {
     awaits_tombstones = AwaitsTombstones(space: SpaceName) -> bool, Read, SHORT, encode, Nothing
         => writer.awaits_tombstones(space, mode)?;
     /// Returns the ids of the patterns that may be selected, unless those are many.
-    candidates = Candidates(space: SpaceName, among: Selection)
+    candidates = Candidates(space: SpaceName, among: PatternSelection)
         -> Option<Vec<PatternId>>, Read, LONG, encode, ids(space)
         => search.candidates(&space, &among)?;
     /// Returns the continuations of some patterns, including removed ones.
@@ -379,16 +379,16 @@ calls! {
     // Older forms of `SearchWhere` and `SimilarWhere`. Only `remote/older.rs` creates them.
     search = Search(space: SpaceName, words: String, count: usize)
         -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
-        => search.full_text(&space, &words, count, &Selection::of_fields(None))?;
+        => search.full_text(&space, &words, count, &PatternSelection::of_fields(None))?;
     search_among = SearchAmong(space: SpaceName, words: String, count: usize, fields: Metadata)
         -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
-        => search.full_text(&space, &words, count, &Selection::of_fields(Some(&fields)))?;
+        => search.full_text(&space, &words, count, &PatternSelection::of_fields(Some(&fields)))?;
     similar = Similar(space: SpaceName, query: Vec<f32>, count: usize)
         -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
-        => search.similar(&space, &query, count, &Selection::of_fields(None), |_| true)?;
+        => search.similar(&space, &query, count, &PatternSelection::of_fields(None), |_| true)?;
     similar_among = SimilarAmong(space: SpaceName, query: Vec<f32>, count: usize, fields: Metadata)
         -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
-        => search.similar(&space, &query, count, &Selection::of_fields(Some(&fields)), |_| true)?;
+        => search.similar(&space, &query, count, &PatternSelection::of_fields(Some(&fields)), |_| true)?;
 }
 
 #[cfg(test)]

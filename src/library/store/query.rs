@@ -16,7 +16,7 @@ use super::space::parse_ids;
 use crate::beliefs::BeliefSummary;
 use crate::deletion::Shows;
 use crate::process::{Call, Local};
-use crate::search::{Filter, SearchHit, Selection, TextMatch};
+use crate::search::{Filter, PatternSelection, SearchHit, TextMatch};
 use crate::writer::{ErrorKind, Result};
 
 /// The minimum number of candidates that a hybrid query requests from each of the two searches.
@@ -211,10 +211,10 @@ impl QueryBuilder<'_> {
         Ok(hits.collect())
     }
 
-    fn selection(&self) -> Result<Selection> {
+    fn selection(&self) -> Result<PatternSelection> {
         let filter = Filter::all(self.filters.iter().cloned());
         filter.check()?;
-        Ok(Selection {
+        Ok(PatternSelection {
             filter,
             episodes: parse_ids(&self.episodes)?,
         })
@@ -254,7 +254,7 @@ impl QueryBuilder<'_> {
         &self,
         ranking: Ranking<'_>,
         count: usize,
-        selection: &Selection,
+        selection: &PatternSelection,
     ) -> Result<Vec<SearchHit>> {
         self.space.call(|space| match ranking {
             Ranking::Text(text) => Call::search_where(space, text.into(), count, selection.clone()),
@@ -269,7 +269,7 @@ impl QueryBuilder<'_> {
         &self,
         text: &str,
         count: usize,
-        selection: &Selection,
+        selection: &PatternSelection,
     ) -> Result<Vec<TextMatch>> {
         let read = |local: &Local| {
             local
@@ -292,7 +292,7 @@ impl QueryBuilder<'_> {
     }
 
     /// Returns the selected patterns with the lowest ids, in order.
-    fn list(&self, selection: &Selection) -> Result<Vec<Pattern>> {
+    fn list(&self, selection: &PatternSelection) -> Result<Vec<Pattern>> {
         let Some(candidates) = self.candidates(selection)? else {
             return self.scan(selection);
         };
@@ -314,7 +314,7 @@ impl QueryBuilder<'_> {
     }
 
     /// Like [`Self::list`], but scans the whole space, because iteration is not in id order.
-    fn scan(&self, selection: &Selection) -> Result<Vec<Pattern>> {
+    fn scan(&self, selection: &PatternSelection) -> Result<Vec<Pattern>> {
         let mut patterns = BTreeMap::new();
         for pattern in self.space {
             let pattern = pattern?;
@@ -329,7 +329,7 @@ impl QueryBuilder<'_> {
     }
 
     /// Returns the ids of a superset of `selection`, or `None` if the space has to be scanned.
-    fn candidates(&self, selection: &Selection) -> Result<Option<BTreeSet<PatternId>>> {
+    fn candidates(&self, selection: &PatternSelection) -> Result<Option<BTreeSet<PatternId>>> {
         if !selection.filter.indexed_part().is_exact {
             let ids: Option<Vec<PatternId>> = self
                 .space

@@ -32,7 +32,7 @@ use self::outdated::Outdated;
 use self::projects::{Origin, Projects};
 use self::relevance::{is_showable, relevant};
 use self::render::{MODEL_WARNING, Output, Reader, move_command};
-use self::selection::{Selection, SharedSelection};
+use self::selection::{RecallSelection, SharedSelection};
 use self::session::{Hash, Session, Source};
 use crate::error::{ErrorKind, Result, require};
 use crate::graph::pins::Pins;
@@ -256,7 +256,11 @@ impl Hook {
     }
 
     /// Formats the facts that the session has not seen and that fit, and records them.
-    fn render(self, mut personal: Vec<Selection>, mut shared: Vec<SharedSelection>) -> String {
+    fn render(
+        self,
+        mut personal: Vec<RecallSelection>,
+        mut shared: Vec<SharedSelection>,
+    ) -> String {
         let mut session = self.session;
         let mut output = Output::new(&self.input.prompt, self.reader);
         for overdue in self.overdue.iter().take(MAX_WARNINGS) {
@@ -303,7 +307,7 @@ impl Hook {
     }
 
     /// Selects from each of the user's own spaces.
-    fn select_personal(&self, spaces: &[Space]) -> Result<Vec<Selection>> {
+    fn select_personal(&self, spaces: &[Space]) -> Result<Vec<RecallSelection>> {
         let select = |space: &Space| {
             let is_shared = space.inspect().is_shared() == Ok(true);
             let message = "the space belongs to a shared memory: use `Hook::recall_shared`";
@@ -390,14 +394,14 @@ impl Hook {
         searcher: &Searcher,
         origin: Origin,
         shared_id: Option<&str>,
-    ) -> Result<Selection> {
+    ) -> Result<RecallSelection> {
         let source = Source {
             shared_id: shared_id.map(Into::into),
             space: searcher.space().name().to_string(),
         };
-        let mut selection = Selection {
+        let mut selection = RecallSelection {
             source,
-            ..Selection::default()
+            ..RecallSelection::default()
         };
         if self.input.is_injected() {
             return Ok(selection);
@@ -433,7 +437,7 @@ impl Hook {
     /// Selects what does not depend on the words of a prompt.
     fn select_unasked(
         &self,
-        selection: &mut Selection,
+        selection: &mut RecallSelection,
         table: &Table,
         outline: &Outline,
         origin: Origin,

@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::commands::team;
 use crate::failure::{Code, Failure, Result, ensure, require};
 use crate::node::scope::{
-    Filter, Scope, Selection, keep_limits, report_inherited_limits, serve_again,
+    Filter, Scope, SpaceOptions, keep_limits, report_inherited_limits, serve_again,
 };
 use crate::node::{home, remotes, ticket};
 use crate::options::{Cli, ClusterKey};
@@ -27,7 +27,7 @@ use crate::ui::terminal::{Streams, confirm_if_interactive, say, warn_about_optio
 pub fn invite(
     address: &[String],
     rotate: bool,
-    selection: &Selection,
+    selection: &SpaceOptions,
     key: ClusterKey,
     cli: &Cli,
 ) -> Result<()> {
@@ -89,7 +89,11 @@ pub fn invite(
 }
 
 /// Fails if an option was given that only applies to a personal cluster.
-pub fn refuse_for_shared_memory(selection: &Selection, key: &ClusterKey, cli: &Cli) -> Result<()> {
+pub fn refuse_for_shared_memory(
+    selection: &SpaceOptions,
+    key: &ClusterKey,
+    cli: &Cli,
+) -> Result<()> {
     let option = selection.option_id(cli);
     let Some(option) = option.or(key.cluster_key.as_ref().map(|_| "cluster_key")) else {
         return Ok(());
@@ -103,7 +107,7 @@ pub fn refuse_for_shared_memory(selection: &Selection, key: &ClusterKey, cli: &C
 
 /// Fails if the running node shares more than the user asked to share.
 fn refuse_other_spaces(
-    selection: &Selection,
+    selection: &SpaceOptions,
     requested: &Filter,
     running: &Filter,
     scope: &Scope,

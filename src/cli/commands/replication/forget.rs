@@ -40,7 +40,7 @@ struct Nodes {
 
 /// The data that the command removes.
 #[derive(Default)]
-struct Selection {
+struct NodesToForget {
     peers: BTreeSet<String>,
     replicas: BTreeSet<String>,
 }
@@ -69,7 +69,7 @@ pub fn forget(options: &Forget, cli: &Cli) -> Result<()> {
     }
 
     // An unknown name must fail the command before it changes anything.
-    let mut selection = Selection::default();
+    let mut selection = NodesToForget::default();
     for text in &options.peers {
         if counts.contains_key(text) {
             selection.replicas.insert(text.clone());
@@ -106,7 +106,7 @@ pub fn forget(options: &Forget, cli: &Cli) -> Result<()> {
 impl Nodes {
     /// Selects the nodes that `text` names. A name stands for the replaced nodes that had it, and
     /// not for their successor, which may only be restarting.
-    fn select(&self, text: &str, store: &Store, selection: &mut Selection) -> Result<()> {
+    fn select(&self, text: &str, store: &Store, selection: &mut NodesToForget) -> Result<()> {
         let mut is_replaced = false;
         for node in &self.replaced {
             if node.id == text || (node.name == text && !text.is_empty()) {
@@ -128,7 +128,7 @@ impl Nodes {
     }
 
     /// Names the node that will still write as `replica` after the command.
-    fn user_of(&self, replica: &str, selection: &Selection) -> Option<String> {
+    fn user_of(&self, replica: &str, selection: &NodesToForget) -> Option<String> {
         if replica == self.own_replica {
             return Some("this node".into());
         }

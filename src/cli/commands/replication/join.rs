@@ -12,7 +12,7 @@ use serde_json::json;
 use super::cluster::{explain_former_remotes, refuse_for_shared_memory};
 use crate::commands::team;
 use crate::failure::{Code, Failure, Result, require};
-use crate::node::scope::{Filter, Scope, Selection, report_inherited_limits, serve_again};
+use crate::node::scope::{Filter, Scope, SpaceOptions, report_inherited_limits, serve_again};
 use crate::node::{home, remotes};
 use crate::options::{Cli, ClusterKey};
 use crate::stores::source::{open, open_or_create};
@@ -31,7 +31,7 @@ pub struct Join {
     /// Let a server take the key in its key file, which it refuses as replaced or as that of
     /// another cluster. This readmits every node that has the key. The server may be running
     #[arg(long, value_name = "FILE")]
-    #[arg(conflicts_with_all = ["ticket", "replace", "member", "Selection", "cluster_key"])]
+    #[arg(conflicts_with_all = ["ticket", "replace", "member", "SpaceOptions", "cluster_key"])]
     accept_key: Option<PathBuf>,
     /// Leave the store's current cluster. Its patterns are kept
     #[arg(long)]
@@ -43,7 +43,7 @@ pub struct Join {
     #[arg(long = "as", value_name = "PERSON")]
     member: Option<String>,
     #[command(flatten)]
-    selection: Selection,
+    selection: SpaceOptions,
     #[command(flatten)]
     key: ClusterKey,
 }

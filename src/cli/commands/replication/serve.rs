@@ -23,7 +23,7 @@ use serde_json::json;
 
 use super::exchange;
 use crate::failure::{Code, Failure, Result};
-use crate::node::scope::{Filter, Selection};
+use crate::node::scope::{Filter, SpaceOptions};
 use crate::node::{home, mcp_http};
 use crate::options::{Cli, ClusterKey, Monitoring};
 use crate::ui::output::Stdout;
@@ -43,7 +43,7 @@ pub struct Serve {
     #[command(flatten)]
     key: ClusterKey,
     #[command(flatten)]
-    selection: Selection,
+    selection: SpaceOptions,
     /// Keep each limit of the last server that these options do not set: its spaces, its addresses
     /// and --no-mdns. Otherwise they are lifted. They then apply to --exchange too
     #[arg(long)]

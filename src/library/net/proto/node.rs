@@ -20,13 +20,13 @@ use super::membership::clone_detection::Clones;
 use super::membership::erasure::Erasures;
 use super::membership::heartbeat::Heartbeats;
 use super::membership::key::{ClusterKey, Keys};
-use super::membership::members::{MEMBERS_MAX, Membership};
+use super::membership::members::{MEMBERS_MAX, MemberListState};
 use super::membership::replacement::Replacements;
 use super::membership::status;
 use super::output::{Action, Job, Output};
 use super::placement::announcements::Placement;
 use super::placement::handoff::Handoffs;
-use super::placement::selection::Selection;
+use super::placement::selection::SpaceSelection;
 use super::saved::{Saved, SavedPeer};
 use super::sync::barrier::{Barriers, Need};
 use super::sync::neighbor::close_stream;
@@ -69,7 +69,7 @@ pub struct Node {
     pub cluster: Cluster,
     pub spaces: Spaces,
     pub dialer: Dialer,
-    pub membership: Membership,
+    pub membership: MemberListState,
     pub heartbeats: Heartbeats,
     pub barriers: Barriers,
     pub clones: Clones,
@@ -96,11 +96,11 @@ impl Node {
     pub fn start(setup: Setup, cx: &mut Context) -> Self {
         let saved = setup.saved;
         let is_new = saved.has_never_synced();
-        let selection = Selection::new(setup.space_filter, saved.spaces);
+        let selection = SpaceSelection::new(setup.space_filter, saved.spaces);
         let list = setup.key.member_list();
         let spaces = Spaces::new(selection, setup.stored_spaces, list.clone(), setup.seed);
         let has_list = spaces.is_stored(&list);
-        let membership = Membership::restore(list, has_list, &saved.peers);
+        let membership = MemberListState::restore(list, has_list, &saved.peers);
 
         let rules = Rules {
             admission: saved.admission,
@@ -196,18 +196,22 @@ impl Node {
         key: &ClusterKey,
         mut decisions: Decisions,
         cx: &mut Context,
-    ) -> Membership {
+    ) -> MemberListState {
         // Do not carry over a decision about this node itself, such as a revocation.
         decisions.remove(&self.cluster.own_id());
         if decisions.len() > MEMBERS_MAX / 2 {
             // A hostile member may have filled the list with peers that do not exist.
             decisions.retain(|id, _| self.cluster.peers.get(id).is_some_and(Peer::is_known));
         }
-        self.set_membership(Membership::new(key.member_list(), decisions), cx)
+        self.set_membership(MemberListState::new(key.member_list(), decisions), cx)
     }
 
     /// Installs a member list, and returns the previous one.
-    pub fn set_membership(&mut self, membership: Membership, cx: &mut Context) -> Membership {
+    pub fn set_membership(
+        &mut self,
+        membership: MemberListState,
+        cx: &mut Context,
+    ) -> MemberListState {
         self.cluster.peers.set_decisions(membership.decisions(), cx);
         mem::replace(&mut self.membership, membership)
     }

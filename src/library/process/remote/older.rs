@@ -13,7 +13,7 @@ use crate::deletion::find_continuations;
 use crate::process::calls::{Call, Reply, Request};
 use crate::process::network::NetworkCall;
 use crate::process::status::QuickStatus;
-use crate::search::{SearchHit, Selection, over_fetch};
+use crate::search::{PatternSelection, SearchHit, over_fetch};
 use crate::tombstone::space_of;
 use crate::writer::{DumpChanges, DumpStart, Erasure, Error, ErrorKind, Result};
 
@@ -161,14 +161,14 @@ pub fn erase(holder: &impl Caller, erasure: Erasure) -> Result<String> {
 }
 
 /// Whether `selection` only requires some fields, which the older forms can express.
-fn is_indexed(selection: &Selection) -> bool {
+fn is_indexed(selection: &PatternSelection) -> bool {
     selection.episodes.is_empty() && selection.filter.indexed_part().is_exact
 }
 
 /// Converts a search to a form that requires only the indexed fields of its selection, and that
 /// returns `count` results.
 fn search_by_fields(call: &Call, count: usize) -> Request<Vec<SearchHit>> {
-    let fields = |selection: &Selection| selection.filter.indexed_part().fields;
+    let fields = |selection: &PatternSelection| selection.filter.indexed_part().fields;
     match call.clone() {
         Call::SearchWhere(space, words, _, selection) => match fields(&selection) {
             Some(fields) => Call::search_among(space, words, count, fields),
@@ -198,7 +198,7 @@ mod tests {
     }
 
     fn searches(filters: &[Filter]) -> [Request<Vec<SearchHit>>; 2] {
-        let selection = Selection {
+        let selection = PatternSelection {
             filter: Filter::all(filters.to_vec()),
             episodes: [].into(),
         };
@@ -264,7 +264,7 @@ mod tests {
         check(&holder, &Call::continuations(space(), Vec::new()));
         check(
             &holder,
-            &Call::candidates(space(), Selection::of_fields(None)),
+            &Call::candidates(space(), PatternSelection::of_fields(None)),
         );
 
         for search in searches(&[Filter::range("a", 1..)]) {

@@ -1,4 +1,4 @@
-//! [`Selection`]: the restriction of a search by a filter or by cited episodes.
+//! A [`PatternSelection`] restricts a search by a filter or by cited episodes.
 //!
 //! The index narrows the candidates. Each is checked again when its pattern is read, in order of
 //! rank, until there are enough results.
@@ -16,13 +16,13 @@ use crate::writer::Result;
 
 /// The patterns that a query may return. Part of a `Call`, so the encoding must not change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Selection {
+pub struct PatternSelection {
     pub filter: Filter,
     /// A pattern must cite all of these episodes.
     pub episodes: BTreeSet<EpisodeId>,
 }
 
-impl Selection {
+impl PatternSelection {
     /// Selects the patterns that have `fields`, or else all patterns.
     pub fn of_fields(fields: Option<&Metadata>) -> Self {
         Self {

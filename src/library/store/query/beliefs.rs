@@ -6,7 +6,7 @@ use consilience_crdt::model::codec::content_digest;
 use consilience_crdt::model::{Content, Digest, Embedding, Pattern, Quote};
 
 use crate::beliefs::{BeliefSummaries, BeliefSummary};
-use crate::search::{SearchHit, Selection, TextMatch};
+use crate::search::{PatternSelection, SearchHit, TextMatch};
 use crate::writer::Result;
 
 /// Whether a belief may be a result.
@@ -16,7 +16,7 @@ pub type Keep<'a> = &'a dyn Fn(&BeliefSummary) -> bool;
 pub fn beliefs_of_hits(
     beliefs: &BeliefSummaries,
     count: usize,
-    selection: &Selection,
+    selection: &PatternSelection,
     keep: Keep<'_>,
     top: impl Fn(usize) -> Result<Vec<TextMatch>>,
 ) -> Result<Vec<SearchHit>> {
@@ -61,7 +61,7 @@ pub fn nearest_beliefs(
     beliefs: &BeliefSummaries,
     vector: &[f32],
     count: usize,
-    selection: &Selection,
+    selection: &PatternSelection,
     keep: Keep<'_>,
 ) -> Result<Vec<SearchHit>> {
     Embedding::f32(vector)?;

@@ -11,16 +11,20 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::outdated::Change;
 use super::render::{Label, Output, Reader, Section};
-use super::selection::{Selection, SharedSelection};
+use super::selection::{RecallSelection, SharedSelection};
 use super::session::Session;
 use crate::search::searcher::SearchResult;
 
 /// A fact, its selection, and its memory if that is a shared one.
-type Item<'a> = (&'a SearchResult, &'a Selection, Option<&'a SharedSelection>);
+type Item<'a> = (
+    &'a SearchResult,
+    &'a RecallSelection,
+    Option<&'a SharedSelection>,
+);
 
 /// Leaves in each selection the facts that match the prompt, followed by those that would fit into
 /// the start of a new session. Without that bound, each change would send ever older facts.
-pub fn choose_for_prompt(personal: &mut [Selection], shared: &mut [SharedSelection]) {
+pub fn choose_for_prompt(personal: &mut [RecallSelection], shared: &mut [SharedSelection]) {
     let mut new = Session::default();
     fill(
         &mut Output::new("", Reader::Assistant),
@@ -30,7 +34,7 @@ pub fn choose_for_prompt(personal: &mut [Selection], shared: &mut [SharedSelecti
     );
 
     let shared = shared.iter_mut().map(|memory| &mut memory.selection);
-    for Selection {
+    for RecallSelection {
         source,
         facts,
         relevant,
@@ -47,7 +51,7 @@ pub fn choose_for_prompt(personal: &mut [Selection], shared: &mut [SharedSelecti
 /// Adds what fits and is new to the session, and returns the number of facts that do not fit.
 pub fn fill(
     output: &mut Output,
-    personal: &[Selection],
+    personal: &[RecallSelection],
     shared: &[SharedSelection],
     mut session: Option<&mut Session>,
 ) -> usize {
@@ -124,7 +128,7 @@ pub fn fill(
 }
 
 /// Adds the changes to the facts of a session, and returns whether all of them fit.
-fn show_changes(output: &mut Output, selection: &Selection, session: &mut Session) -> bool {
+fn show_changes(output: &mut Output, selection: &RecallSelection, session: &mut Session) -> bool {
     for (fact, change) in &selection.changes {
         if !output.push_change(&fact.tag(), change) {
             return false;
@@ -140,12 +144,12 @@ fn show_changes(output: &mut Output, selection: &Selection, session: &mut Sessio
 /// Calls `show` for each fact that is not pinned.
 fn take_turns<'a>(
     output: &mut Output,
-    personal: &'a [Selection],
+    personal: &'a [RecallSelection],
     shared: &'a [SharedSelection],
     mut show: impl FnMut(&mut Output, Section, Item<'a>),
 ) {
-    let own = |list: fn(&Selection) -> &Vec<SearchResult>| {
-        let items = |of: &'a Selection| list(of).iter().map(move |fact| (fact, of, None));
+    let own = |list: fn(&RecallSelection) -> &Vec<SearchResult>| {
+        let items = |of: &'a RecallSelection| list(of).iter().map(move |fact| (fact, of, None));
         personal.iter().flat_map(items).collect()
     };
     // The shared memories take turns too, so that none of them can displace the others.

@@ -1,4 +1,4 @@
-//! [`Selection`]: what one space offers for the output of a hook.
+//! A [`RecallSelection`] holds the facts that one space offers for the output of a hook.
 
 use std::cmp::Reverse;
 
@@ -21,7 +21,7 @@ const MAX_FACTS: usize = 100;
 
 /// Each list is ordered best first.
 #[derive(Default)]
-pub struct Selection {
+pub struct RecallSelection {
     pub source: Source,
     /// The state of the space with which the session is up to date once it has `changes`, `pinned`,
     /// `instructions`, and the `facts` that a new session gets. `None` if they were not selected.
@@ -46,10 +46,10 @@ pub struct SharedSelection {
     pub is_bound: bool,
     pub membership: crate::sync::sharing::Membership,
     pub copies: Copies,
-    pub selection: Selection,
+    pub selection: RecallSelection,
 }
 
-impl Selection {
+impl RecallSelection {
     /// Whether `fact` is one of the entries of `facts` that match the prompt.
     pub fn matches_prompt(&self, fact: &SearchResult) -> bool {
         let mut matching = self.facts.iter().take(self.matching);

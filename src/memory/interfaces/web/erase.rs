@@ -34,8 +34,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The facts that the user wants to erase. They may be current or deleted.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Selection {
+#[serde(deny_unknown_fields, expecting = "struct Selection")]
+pub struct FactsToErase {
     /// The name or id of a shared memory. Defaults to the served store.
     memory: Option<String>,
     space: String,
@@ -55,7 +55,7 @@ impl Memories {
     /// Lists what erasing a selection would remove, and the other nodes that this node knows.
     /// Also counts the matches that shared memories would keep. Returns `None` if no selected
     /// fact exists.
-    pub fn preview_erasure(&self, selection: Selection) -> Result<Option<Value>> {
+    pub fn preview_erasure(&self, selection: FactsToErase) -> Result<Option<Value>> {
         let Some(scope) = self.stores.open(selection.memory.as_deref())? else {
             return Ok(None);
         };

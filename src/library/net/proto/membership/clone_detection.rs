@@ -13,7 +13,7 @@ use consilience_crdt::model::ReplicaId;
 use libp2p::{Multiaddr, PeerId};
 use serde::{Deserialize, Serialize};
 
-use super::members::Membership;
+use super::members::MemberListState;
 use crate::net::proto::cluster::Cluster;
 use crate::net::proto::context::{Context, Safeguard};
 use crate::net::proto::input::{Counterpart, Encounter};
@@ -155,7 +155,7 @@ pub(in crate::net::proto) fn on_encounter(
     counterpart: Counterpart,
     encounter: Encounter,
     cluster: &mut Cluster,
-    membership: &mut Membership,
+    membership: &mut MemberListState,
     cx: &mut Context,
 ) {
     if matches!(encounter, Encounter::Kept(_)) {
@@ -196,7 +196,7 @@ fn add_clone(
     address: Option<Multiaddr>,
     inherited: Option<Decision>,
     cluster: &mut Cluster,
-    membership: &mut Membership,
+    membership: &mut MemberListState,
     cx: &mut Context,
 ) {
     remember(&mut cluster.peers.get_or_insert(id).addresses, address);

@@ -31,7 +31,8 @@ pub const MEMBERS_MAX: usize = 4096;
 /// Changes to the member list. `None` removes a peer.
 type Changes = BTreeMap<PeerId, Option<Decision>>;
 
-pub struct Membership {
+/// What a node knows of the member list, and the changes that the node has yet to write to it.
+pub struct MemberListState {
     /// The space that holds the list.
     list: SpaceName,
     /// The decisions that the list is known to contain.
@@ -52,7 +53,7 @@ enum Read {
     Outdated,
 }
 
-impl Membership {
+impl MemberListState {
     /// Starts an empty list, to which `decisions` are yet to be written.
     pub fn new(list: SpaceName, decisions: Decisions) -> Self {
         let pending = decisions

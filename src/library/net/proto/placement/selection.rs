@@ -13,7 +13,7 @@ use crate::tombstone;
 ///
 /// Without configured spaces, the store's saved choice applies, within the limits of the last
 /// server. Unlike a configuration or those limits, that choice always includes the settings space.
-pub struct Selection {
+pub struct SpaceSelection {
     /// `None` for the saved choice.
     configured: Option<Vec<SpaceName>>,
     overrides: SavedSpaces,
@@ -24,7 +24,7 @@ pub struct Selection {
     lookup: BTreeSet<SpaceName>,
 }
 
-impl Selection {
+impl SpaceSelection {
     pub fn new(configured: Option<Vec<SpaceName>>, overrides: SavedSpaces) -> Self {
         let mut selection = Self {
             configured,
@@ -188,7 +188,7 @@ mod tests {
         SpaceName::new(name).unwrap()
     }
 
-    fn selected(selection: &Selection) -> String {
+    fn selected(selection: &SpaceSelection) -> String {
         let mut names = String::new();
         for space in ["a", "b", "c"] {
             let is_selected = selection.contains(&name(space));
@@ -211,7 +211,7 @@ mod tests {
             (Some(vec![name("a")]), ["a", "ab", "b", "", "a"]),
             (None, ["abc", "abc", "bc", "c", "ac"]),
         ] {
-            let mut selection = Selection::new(configured, SavedSpaces::default());
+            let mut selection = SpaceSelection::new(configured, SavedSpaces::default());
             let mut steps = vec![selected(&selection)];
             selection.set_overrides(selection.with_added(&name("b")));
             steps.push(selected(&selection));
@@ -227,8 +227,8 @@ mod tests {
 
     #[test]
     fn a_list_and_its_complement_are_different_groups() {
-        let only = Selection::new(Some(vec![name("a")]), SavedSpaces::default());
-        let mut except = Selection::new(None, SavedSpaces::default());
+        let only = SpaceSelection::new(Some(vec![name("a")]), SavedSpaces::default());
+        let mut except = SpaceSelection::new(None, SavedSpaces::default());
         assert_eq!(except.group(), 0);
         except.set_dropped([name("a")].into());
         assert!(![0, only.group()].contains(&except.group()));

@@ -18,7 +18,7 @@ use crate::net::proto::links::dialing::{DialResult, Purpose};
 use crate::net::proto::links::peer::Peer;
 use crate::net::proto::membership::erasure;
 use crate::net::proto::membership::key::ClusterKey;
-use crate::net::proto::membership::members::Membership;
+use crate::net::proto::membership::members::MemberListState;
 use crate::net::proto::membership::roster::Roster;
 use crate::net::proto::membership::ticket::Ticket;
 use crate::net::proto::node::Node;
@@ -43,9 +43,9 @@ enum Pending {
     /// Dialing a peer, to sync with it for up to this long.
     DialToSync(Duration),
     /// Saving the new cluster's admission decisions. Holds the previous membership for a rollback.
-    SaveDecisions(Move, Membership),
+    SaveDecisions(Move, MemberListState),
     /// Saving the new cluster's key, which commits the move.
-    SaveMovedKey(Move, Membership),
+    SaveMovedKey(Move, MemberListState),
     /// Saving a key that replaces the current one.
     SaveRotatedKey(ClusterKey),
     /// Saving the state, as the last step before this response.

@@ -1,8 +1,8 @@
 //! Which spaces this node replicates, and the pulls that keep them in sync with its neighbors.
 //!
 //! A node offers every space that it stores and selects. It creates those that a neighbor offers,
-//! unless its [`Selection`] excludes them or they have no events yet. It pulls every space that
-//! both offer according to the [`Schedule`].
+//! unless its [`SpaceSelection`] excludes them or they have no events yet. It pulls every space
+//! that both offer according to the [`Schedule`].
 //!
 //! A change to one space visits only that space: see `spaces/matching.rs`. All are visited at the
 //! start, for a new neighbor, and when the selection or the cluster key changes, as after a drop.
@@ -33,7 +33,7 @@ use crate::net::proto::context::{Context, Safeguard};
 use crate::net::proto::input::{Polled, PullResult, Pulled, SpaceState, StoredSpaces, Transfer};
 use crate::net::proto::links::peer::GossipUse;
 use crate::net::proto::output::Action;
-use crate::net::proto::placement::selection::Selection;
+use crate::net::proto::placement::selection::SpaceSelection;
 use crate::net::proto::wire::{
     Availability, CONTACTS_MAX, Contact, Hello, SpaceKey, SpaceSet, space_key,
 };
@@ -59,7 +59,7 @@ enum Missing {
 
 pub struct Spaces {
     /// The spaces that the application wants to replicate.
-    selection: Selection,
+    selection: SpaceSelection,
     selected: SpaceSet,
     member_list: SpaceName,
     stored: Stored,
@@ -91,7 +91,7 @@ pub struct Spaces {
 impl Spaces {
     /// Nothing is offered until [`Self::refresh`] is called.
     pub fn new(
-        selection: Selection,
+        selection: SpaceSelection,
         stored: StoredSpaces,
         member_list: SpaceName,
         epoch: u64,
@@ -122,7 +122,7 @@ impl Spaces {
         spaces
     }
 
-    pub fn selection(&self) -> &Selection {
+    pub fn selection(&self) -> &SpaceSelection {
         &self.selection
     }
 

@@ -101,7 +101,7 @@ pub use self::content::{
     cite, expire, has_lost_text, keep_content, keeps_content, keeps_text, real_embedding,
     real_label,
 };
-pub use self::coverage::{Overrides, Related, Suspect};
+pub use self::coverage::{CoveredPattern, Overrides, Related};
 pub use self::deleted::{ErasedHeader, Retraction};
 pub use self::erased::Erased;
 pub use self::evidence::{Admission, EpisodeTimes, Evidence};

@@ -377,8 +377,8 @@ fn a_write_that_races_with_the_undo_of_a_duplicate_is_hidden() {
     c.report([rain("r", 200..203)]);
 
     c.pull(&a);
-    let remainder = c.space.get("r").unwrap().unwrap();
-    assert!(remainder.embedding.is_none());
+    let still_stored = c.space.get("r").unwrap().unwrap();
+    assert!(still_stored.embedding.is_none());
     assert_eq!(c.beliefs(), NONE);
 
     b.pull(&c);

@@ -198,14 +198,14 @@ fn foreign_tombstones_delete_nothing() {
 fn a_belief_whose_episodes_are_all_deleted_is_not_restored() {
     let space = node();
     report(&space, "gone", &["ep-1"]);
-    report(&space, "thinned", &["ep-1", "ep-2"]);
+    report(&space, "reduced", &["ep-1", "ep-2"]);
     let saved = backup(space.store());
-    space.remove("thinned").unwrap();
+    space.remove("reduced").unwrap();
     let maintenance = space.store().maintenance();
     maintenance.retract_episodes("default", ["ep-1"]).unwrap();
 
     space.store().restore(&mut &saved[..], None).unwrap();
-    assert_eq!(belief_ids(&space), ["thinned"]);
+    assert_eq!(belief_ids(&space), ["reduced"]);
 }
 
 #[test]

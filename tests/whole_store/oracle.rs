@@ -123,8 +123,8 @@ pub struct Oracle {
     waived_subjects: BTreeSet<(Promise, usize, Subject)>,
     /// The tenants' subjects that anything but writes and syncs may have changed.
     disturbed: BTreeSet<(usize, Subject)>,
-    /// Those that have had deleted episodes, which disturb less.
-    thinned: BTreeSet<(usize, Subject)>,
+    /// The tenants' subjects that have had deleted episodes. A deletion disturbs a subject less.
+    with_deleted_episodes: BTreeSet<(usize, Subject)>,
     /// The only node whose writes may name an episode. `None` if there are several, or if such a
     /// write can have missed the episode's erasure.
     handlers: BTreeMap<usize, Option<usize>>,
@@ -135,7 +135,7 @@ impl Oracle {
     /// Whether the values of a subject follow from its writes alone.
     pub fn is_plain(&self, tenant: usize, subject: Subject) -> bool {
         self.is_plain_but_for_deletions(tenant, subject)
-            && !self.thinned.contains(&(tenant, subject))
+            && !self.with_deleted_episodes.contains(&(tenant, subject))
     }
 
     pub fn is_plain_but_for_deletions(&self, tenant: usize, subject: Subject) -> bool {
@@ -146,7 +146,7 @@ impl Oracle {
         let Episode {
             tenant, subject, ..
         } = self.episodes[episode];
-        self.thinned.insert((tenant, subject));
+        self.with_deleted_episodes.insert((tenant, subject));
     }
 
     /// Whether only the engine of `node` has written an episode, and that node knows of its writes.

@@ -29,7 +29,8 @@ pub struct BeliefFilter {
     checked: Arc<Erased>,
     /// For each pattern, the ids of the tombstones that have its id or its meaning.
     related: BTreeMap<PatternId, BTreeSet<PatternId>>,
-    /// The patterns to which engines have added erased episodes, and the baseless ones.
+    /// The patterns to which engines have added erased episodes, and the patterns that deletions
+    /// have emptied.
     citing_erased: BTreeSet<PatternId>,
     /// The patterns that may have joined or left `citing_erased` since the last update.
     unchecked: BTreeSet<PatternId>,
@@ -70,7 +71,8 @@ impl BeliefFilter {
             changed.iter().any(|id| {
                 filter.related.contains_key(id)
                     || filter.citing_erased.contains(id)
-                    // A baseless pattern is visible while its continuations have episodes.
+                    // A pattern that deletions have emptied is visible while its continuations have
+                    // episodes.
                     || !filter.citing_erased.is_empty() && Part::of_continuation(id).is_some()
             })
         };
@@ -99,8 +101,8 @@ impl BeliefFilter {
             }
         }
         let related = self.related(patterns, &self.index);
-        let suspects = self.index.suspects(&related);
-        let mut overrides = self.index.overrides(&related, &suspects);
+        let covered_patterns = self.index.covered_patterns(&related);
+        let mut overrides = self.index.overrides(&related, &covered_patterns);
         for pattern in self.citing_erased.iter().filter_map(|id| patterns.get(id)) {
             if !pattern.episodes.is_empty() || !is_continued(patterns, &pattern.id) {
                 self.index.erased().hide(pattern, &mut overrides);
@@ -109,10 +111,10 @@ impl BeliefFilter {
         let previous = std::mem::replace(&mut self.overrides, overrides);
 
         self.returned.clear();
-        for (id, suspect) in suspects {
-            if suspect.verdict == Verdict::Returned {
+        for (id, covered) in covered_patterns {
+            if covered.verdict == Verdict::Returned {
                 let id_of = |index: &usize| self.index.all()[*index].pattern.id.clone();
-                let tombstones = suspect.tombstones.iter().map(id_of).collect();
+                let tombstones = covered.tombstones.iter().map(id_of).collect();
                 self.returned.insert(id, tombstones);
             }
         }
@@ -178,7 +180,9 @@ impl BeliefFilter {
 
         for id in unchecked {
             match patterns.get(&id) {
-                Some(pattern) if erased.affects(pattern) || erased.is_baseless(pattern) => {
+                Some(pattern)
+                    if erased.affects(pattern) || erased.is_emptied_by_deletions(pattern) =>
+                {
                     self.citing_erased.insert(id)
                 }
                 _ => self.citing_erased.remove(&id),
@@ -241,10 +245,10 @@ impl BeliefFilter {
 
         let mut records = self.index.all().iter().map(|tombstone| &tombstone.record);
         if records.any(|record| !record.undone.is_empty()) || !self.index.erased().is_empty() {
-            let remainders = patterns
+            let without_embedding = patterns
                 .values()
                 .filter(|pattern| pattern.embedding.is_none());
-            ungrouped.extend(remainders.map(|pattern| pattern.id.clone()));
+            ungrouped.extend(without_embedding.map(|pattern| pattern.id.clone()));
         }
 
         let queries = embeddings.iter().map(|(_, embedding)| *embedding);

@@ -15,7 +15,7 @@ use consilience_crdt::model::{Change, Pattern, PatternId};
 
 use super::run::Run;
 use crate::platform::environment;
-use crate::tombstone::{Related, Suspect, Verdict};
+use crate::tombstone::{CoveredPattern, Related, Verdict};
 use crate::writer::{ErrorKind, Result, milliseconds, random};
 
 /// Updating a tombstone can change the verdict on other patterns, so a feed reconciles again. The
@@ -38,16 +38,21 @@ impl Run<'_> {
             tombstones.spare_growing(&related);
 
             let now = milliseconds(environment::now());
-            let suspects = tombstones.suspects(&related);
+            let covered_patterns = tombstones.covered_patterns(&related);
             let mut changes = tombstones.retractions(&related);
-            changes.extend(tombstones.restore_rewritten(&related, &suspects, now, random()?));
+            changes.extend(tombstones.restore_rewritten(
+                &related,
+                &covered_patterns,
+                now,
+                random()?,
+            ));
             changes.extend(tombstones.restore_returned(
                 &related,
-                &suspects,
+                &covered_patterns,
                 self.is_by_meaning,
                 now,
             ));
-            changes.extend(self.undo_suspects(&suspects)?);
+            changes.extend(self.undo_covered_patterns(&covered_patterns)?);
 
             // Tombstones come first, because an undo destroys the evidence that they record.
             let had_updates = self.flush_tombstone_updates()?;
@@ -92,21 +97,27 @@ impl Run<'_> {
         }
     }
 
-    /// Returns the changes that undo the suspects that were written without knowledge of the
-    /// removal, and adds their episodes to the old evidence.
+    /// Returns the changes that undo the covered patterns that were written without knowledge of
+    /// the removal, and adds their episodes to the old evidence.
     ///
     /// An unconfirmed pattern is left to the nodes that wrote it. To other nodes it looks the same
     /// as a pattern that has returned and whose tombstone update has not arrived yet. An overruled
     /// pattern is left alone too.
-    fn undo_suspects(&mut self, suspects: &BTreeMap<PatternId, Suspect>) -> Result<Vec<Change>> {
+    fn undo_covered_patterns(
+        &mut self,
+        covered_patterns: &BTreeMap<PatternId, CoveredPattern>,
+    ) -> Result<Vec<Change>> {
         let mut changes = Vec::new();
-        for suspect in suspects.values().filter(|suspect| suspect.verdict.hides()) {
-            if suspect.verdict == Verdict::Overruled
-                || suspect.verdict == Verdict::Unconfirmed && !self.has_written(&suspect.pattern)?
+        for covered in covered_patterns
+            .values()
+            .filter(|covered| covered.verdict.hides())
+        {
+            if covered.verdict == Verdict::Overruled
+                || covered.verdict == Verdict::Unconfirmed && !self.has_written(&covered.pattern)?
             {
-                self.state.tombstones.defer(suspect);
+                self.state.tombstones.defer(covered);
             } else {
-                changes.push(self.state.tombstones.undo(suspect));
+                changes.push(self.state.tombstones.undo(covered));
             }
         }
         Ok(changes)

@@ -294,8 +294,8 @@ impl Disk {
     /// left either one unaware of a missing file. Returns whether the index can be kept.
     fn agree_on_start(&mut self, position: Position) -> io::Result<bool> {
         let index = &*self.reader.index;
-        let is_suspect = overlooks_missing_start(index, &self.log)?;
-        if !is_suspect && self.log.is_start_recorded() {
+        let is_start_overlooked = overlooks_missing_start(index, &self.log)?;
+        if !is_start_overlooked && self.log.is_start_recorded() {
             return Ok(true);
         }
 
@@ -307,7 +307,7 @@ impl Disk {
             self.log.begin_by(self.log.first_file()? - 1);
             self.binder = Binder::default();
         }
-        Ok(needs_earlier_file || !is_suspect)
+        Ok(needs_earlier_file || !is_start_overlooked)
     }
 
     fn repair_torn_patterns(&self, position: Position) -> io::Result<()> {

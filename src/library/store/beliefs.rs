@@ -134,7 +134,7 @@ impl Space {
     pub(super) fn overrides(&self, patterns: &[Pattern]) -> Result<Overrides> {
         let tombstones = self.tombstone_index()?;
         let related = self.related(&tombstones)?;
-        let mut overrides = tombstones.overrides(&related, &tombstones.suspects(&related));
+        let mut overrides = tombstones.overrides(&related, &tombstones.covered_patterns(&related));
         let erased = tombstones.erased();
         for pattern in patterns.iter().filter(|pattern| erased.affects(pattern)) {
             erased.hide(pattern, &mut overrides);

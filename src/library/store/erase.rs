@@ -277,7 +277,7 @@ impl Space {
         };
         let index = self.tombstone_index()?;
         let mut episodes = BTreeSet::new();
-        let mut stripped = Vec::new();
+        let mut with_erased_embedding = Vec::new();
         for id in ids {
             let mut has_embedding = false;
             match self.get(id) {
@@ -294,7 +294,7 @@ impl Space {
                 episodes.extend(tombstone.record.episodes_to_erase());
             }
             if has_embedding && index.is_by_meaning() {
-                stripped.push(id);
+                with_erased_embedding.push(id);
             }
         }
         if episodes.is_empty() {
@@ -303,9 +303,10 @@ impl Space {
 
         let others = self.shared_episodes(index.erased(), ids, &episodes)?;
         // A whole batch could be too large for another process.
-        for update in index
-            .erased()
-            .updates(ids, &episodes, &others, &stripped, random()?)?
+        for update in
+            index
+                .erased()
+                .updates(ids, &episodes, &others, &with_erased_embedding, random()?)?
         {
             tombstones.change(update)?;
         }

@@ -353,14 +353,14 @@ impl Trash<'_> {
         }
 
         let related = self.space.related(index)?;
-        let suspects = index.suspects(&related);
+        let covered_patterns = index.covered_patterns(&related);
         for (position, patterns) in &related {
             let tombstone = &index.all()[*position];
             let covered = tombstone.covered(patterns);
             let has_returned = covered.iter().any(|pattern| {
-                suspects
+                covered_patterns
                     .get(&pattern.id)
-                    .is_none_or(|suspect| !suspect.verdict.hides())
+                    .is_none_or(|covered| !covered.verdict.hides())
             });
             let status = match covered.first() {
                 _ if has_returned
@@ -379,9 +379,9 @@ impl Trash<'_> {
     /// Returns the ids of the stored patterns that tombstones hide. May load all patterns.
     fn hidden_ids(&self) -> Result<BTreeSet<PatternId>> {
         let index = self.space.tombstone_index()?;
-        let mut suspects = index.suspects(&self.space.related(&index)?);
-        suspects.retain(|_, suspect| suspect.verdict.hides());
-        Ok(suspects.into_keys().collect())
+        let mut covered_patterns = index.covered_patterns(&self.space.related(&index)?);
+        covered_patterns.retain(|_, covered| covered.verdict.hides());
+        Ok(covered_patterns.into_keys().collect())
     }
 
     /// Returns `true` if the tombstone with this id hides a stored pattern, under any id.

@@ -20,8 +20,8 @@ pub type Related = BTreeMap<usize, Vec<Arc<Pattern>>>;
 /// The patterns that readers do not see as stored. `None` hides a pattern.
 pub type Overrides = BTreeMap<PatternId, Option<Arc<Pattern>>>;
 
-/// A stored pattern that tombstones count against.
-pub struct Suspect {
+/// A stored pattern that is covered by tombstones in force, and the verdict on the pattern.
+pub struct CoveredPattern {
     /// The pattern.
     pub pattern: Arc<Pattern>,
     /// The indices of the tombstones.
@@ -68,7 +68,7 @@ impl TombstoneIndex {
     }
 
     /// Judges the patterns in `related`, and returns those that are not unaffected.
-    pub fn suspects(&self, related: &Related) -> BTreeMap<PatternId, Suspect> {
+    pub fn covered_patterns(&self, related: &Related) -> BTreeMap<PatternId, CoveredPattern> {
         let mut covering = BTreeMap::<&PatternId, (&Arc<Pattern>, Vec<usize>)>::new();
         for (index, patterns) in related {
             if !self.cover(*index, related).is_in_force() {
@@ -80,7 +80,7 @@ impl TombstoneIndex {
             }
         }
 
-        let mut suspects = BTreeMap::new();
+        let mut covered_patterns = BTreeMap::new();
         // The episodes of all covered patterns are pooled, so equal tombstones give equal verdicts.
         let mut verdicts = BTreeMap::new();
         for (id, (pattern, tombstones)) in covering {
@@ -92,14 +92,14 @@ impl TombstoneIndex {
                 *verdict != Verdict::Unaffected,
                 "its tombstones are in force"
             );
-            let suspect = Suspect {
+            let covered = CoveredPattern {
                 pattern: pattern.clone(),
                 verdict: *verdict,
                 tombstones,
             };
-            suspects.insert(id.clone(), suspect);
+            covered_patterns.insert(id.clone(), covered);
         }
-        suspects
+        covered_patterns
     }
 
     /// Returns the patterns as they would be after undoing the automatic writes that recreate a
@@ -107,12 +107,12 @@ impl TombstoneIndex {
     pub fn overrides(
         &self,
         related: &Related,
-        suspects: &BTreeMap<PatternId, Suspect>,
+        covered_patterns: &BTreeMap<PatternId, CoveredPattern>,
     ) -> Overrides {
         let mut overrides = Overrides::new();
-        for (id, suspect) in suspects {
-            if suspect.verdict.hides() {
-                overrides.insert(id.clone(), manual_opinion(&suspect.pattern));
+        for (id, covered) in covered_patterns {
+            if covered.verdict.hides() {
+                overrides.insert(id.clone(), manual_opinion(&covered.pattern));
             }
         }
 
@@ -189,12 +189,12 @@ impl Erased {
         let visible = overrides
             .entry(pattern.id.clone())
             .or_insert_with(|| Some(Arc::new(pattern.clone())));
-        if let Some(remainder) = visible {
-            let remainder = Arc::make_mut(remainder);
+        if let Some(shown) = visible {
+            let shown = Arc::make_mut(shown);
             let is_excluded = self.excluded_from(&pattern.id);
-            remainder.retain_quotes(|episode| !is_excluded(episode));
+            shown.retain_quotes(|episode| !is_excluded(episode));
             let is_readded = self.readded_to(pattern);
-            let episodes = &mut remainder.episodes;
+            let episodes = &mut shown.episodes;
             episodes.retain(|episode| !is_readded(episode.as_str()));
             if episodes.is_empty() && !pattern.sources.has_manual_writes {
                 *visible = manual_opinion(pattern);

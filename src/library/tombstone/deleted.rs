@@ -101,21 +101,22 @@ impl Erased {
     }
 
     /// Returns the updates that record that these patterns are about to lose deleted episodes.
-    pub fn thin<'a>(
+    pub fn record_episode_deletions<'a>(
         &self,
         patterns: impl Iterator<Item = &'a PatternId>,
         nonce: u64,
     ) -> Result<Vec<Change>, Invalid> {
         let mut markers = Vec::new();
-        for id in patterns.filter(|id| !self.is_thinned(id)) {
-            markers.push(Unsalted::Id(Marker::Thinned, id.as_str()));
+        for id in patterns.filter(|id| !self.had_episodes_deleted(id)) {
+            markers.push(Unsalted::Id(Marker::EpisodesDeleted, id.as_str()));
         }
         self.append(&markers, nonce)
     }
 
-    /// Whether a pattern is what an engine's concurrent write has left of an erased or baseless
-    /// one.
-    pub fn is_remainder(&self, pattern: &Pattern) -> bool {
+    /// Whether a pattern has only automatic writes and has lost its description. An engine's
+    /// concurrent write leaves such a pattern behind after an erasure, or after deletions have
+    /// emptied the pattern.
+    pub fn is_automatic_without_description(&self, pattern: &Pattern) -> bool {
         !pattern.sources.has_manual_writes && self.has_lost_description(pattern)
     }
 
@@ -125,15 +126,15 @@ impl Erased {
             && pattern.label.is_none()
             && pattern.metadata.is_none()
             && pattern.texts().all(|text| Quote::parse(text).is_some())
-            && (self.is_thinned(&pattern.id) || self.is_stripped(&pattern.id))
+            && (self.had_episodes_deleted(&pattern.id) || self.had_embedding_erased(&pattern.id))
     }
 
     /// Whether deletions have left a pattern with nothing but what engines derived from them. No
     /// single node may have retracted the last episode, and some patterns never had one.
-    pub fn is_baseless(&self, pattern: &Pattern) -> bool {
+    pub fn is_emptied_by_deletions(&self, pattern: &Pattern) -> bool {
         pattern.episode_count() == 0
             && !pattern.sources.has_manual_writes
-            && (pattern.sources.is_redacted || self.is_thinned(&pattern.id))
+            && (pattern.sources.is_redacted || self.had_episodes_deleted(&pattern.id))
     }
 
     /// Returns what must be removed from a pattern, if anything.

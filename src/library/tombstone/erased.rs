@@ -146,12 +146,12 @@ impl Erased {
             .sum()
     }
 
-    pub(super) fn is_thinned(&self, pattern: &PatternId) -> bool {
-        self.has_pattern(|sentinel| &sentinel.thinned, pattern)
+    pub(super) fn had_episodes_deleted(&self, pattern: &PatternId) -> bool {
+        self.has_pattern(|sentinel| &sentinel.with_deleted_episodes, pattern)
     }
 
-    pub(super) fn is_stripped(&self, pattern: &PatternId) -> bool {
-        self.has_pattern(|sentinel| &sentinel.stripped, pattern)
+    pub(super) fn had_embedding_erased(&self, pattern: &PatternId) -> bool {
+        self.has_pattern(|sentinel| &sentinel.with_erased_embedding, pattern)
     }
 
     /// Whether nothing was erased or deleted.
@@ -257,21 +257,24 @@ impl Erased {
         shared
     }
 
-    /// Returns the updates for erasing `patterns`, which cite `episodes`. `others` has the
-    /// patterns that [need an exemption](Self::needs_exemption), and `stripped` those of `patterns`
-    /// that engines find by their embedding. `nonce` is a random number.
+    /// Returns the updates for erasing `patterns`, which cite `episodes`. `others` has the patterns
+    /// that [need an exemption](Self::needs_exemption), and `with_erased_embedding` has the members
+    /// of `patterns` that engines find by their embedding. `nonce` is a random number.
     pub fn updates(
         &self,
         patterns: &BTreeSet<PatternId>,
         episodes: &BTreeSet<EpisodeId>,
         others: &[SharedEpisodes],
-        stripped: &[&PatternId],
+        with_erased_embedding: &[&PatternId],
         nonce: u64,
     ) -> Result<Vec<Change>, Invalid> {
         let mut updates = self.exemptions.retractions(patterns, others);
         let mut markers = self.exemptions.additions(patterns, others);
-        for id in stripped.iter().filter(|id| !self.is_stripped(id)) {
-            markers.push(Unsalted::Id(Marker::Stripped, id.as_str()));
+        for id in with_erased_embedding
+            .iter()
+            .filter(|id| !self.had_embedding_erased(id))
+        {
+            markers.push(Unsalted::Id(Marker::EmbeddingErased, id.as_str()));
         }
         for id in episodes.iter().filter(|id| !self.contains(id)) {
             markers.push(Unsalted::Erased(id.as_str()));

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use consilience_crdt::model::{Change, EPISODES_MAX, EpisodeId, Label, Observation, PatternId};
 
 use super::content::{add_label, cite};
-use super::coverage::{Related, Suspect};
+use super::coverage::{CoveredPattern, Related};
 use super::index::TombstoneIndex;
 use super::marker::{Marker, id_digest, is_marker};
 use super::tally::Tallies;
@@ -244,24 +244,24 @@ impl TombstoneIndex {
     }
 
     /// Returns the change that undoes a hidden pattern, and adds its episodes to the old evidence.
-    pub fn undo(&mut self, suspect: &Suspect) -> Change {
-        let pattern = &suspect.pattern;
+    pub fn undo(&mut self, covered: &CoveredPattern) -> Change {
+        let pattern = &covered.pattern;
         self.add_old_evidence(
-            &suspect.tombstones,
+            &covered.tombstones,
             &pattern.episodes,
             pattern.label.as_ref(),
         );
-        self.record_undo(&suspect.tombstones, &pattern.id);
+        self.record_undo(&covered.tombstones, &pattern.id);
         Change::Undo(pattern.id.clone(), BTreeSet::new())
     }
 
     /// Leaves a hidden pattern to the nodes that wrote it. Until its tombstones are
     /// reconciled again, reports of its episodes are not recorded.
-    pub fn defer(&mut self, suspect: &Suspect) {
-        for index in &suspect.tombstones {
+    pub fn defer(&mut self, covered: &CoveredPattern) {
+        for index in &covered.tombstones {
             let tombstone = self.all()[*index].pattern.id.clone();
             let unconfirmed = self.unconfirmed.entry(tombstone).or_default();
-            unconfirmed.push(suspect.pattern.clone());
+            unconfirmed.push(covered.pattern.clone());
         }
     }
 

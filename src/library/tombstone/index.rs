@@ -330,15 +330,16 @@ impl TombstoneIndex {
 
         // A concurrent automatic write can keep a removed or undone pattern alive without its
         // embedding. Match it by the embedding in the tombstone that names it instead.
-        let is_remainder = |index: &usize| self.all[*index].record.is_remainder(pattern);
-        related.extend((0..self.all.len()).filter(is_remainder));
+        let has_undone_pattern =
+            |index: &usize| self.all[*index].record.is_undone_without_embedding(pattern);
+        related.extend((0..self.all.len()).filter(has_undone_pattern));
         for index in related.clone() {
             if let Some(embedding) = &self.all[index].pattern.embedding {
                 related.extend(self.similar(embedding).into_iter().map(|(_, index)| index));
             }
         }
 
-        if self.erased.is_remainder(pattern) {
+        if self.erased.is_automatic_without_description(pattern) {
             related.extend(self.related_by_evidence(pattern));
         }
         related

@@ -112,9 +112,9 @@ pub enum Marker<'a> {
     /// Where to find an erased or deleted episode: see `hints.rs`.
     Hint(Hint),
     /// The salted digest of a pattern from which a deleted episode was retracted.
-    Thinned(Digest),
+    EpisodesDeleted(Digest),
     /// The salted digest of a pattern whose embedding was erased.
-    Stripped(Digest),
+    EmbeddingErased(Digest),
     /// The space has deleted episodes.
     HasDeletions,
     /// The time at which the whole space was erased, in milliseconds since the Unix epoch.
@@ -246,8 +246,8 @@ impl<'a> Marker<'a> {
             ("ended", _) => Self::Ended(value.parse().ok()?),
             ("deleted", _) => Self::Deleted(value.parse().ok()?),
             ("hint", _) => Self::Hint(Hint::parse(value)?),
-            ("thinned", _) => Self::Thinned(value.parse().ok()?),
-            ("stripped", _) => Self::Stripped(value.parse().ok()?),
+            ("thinned", _) => Self::EpisodesDeleted(value.parse().ok()?),
+            ("stripped", _) => Self::EmbeddingErased(value.parse().ok()?),
             ("cleared", _) => Self::SpaceErasedAt(value.parse().ok()?),
             ("retired", _) => Self::Retired(value.parse().ok()?),
             ("salt", _) => Self::Salt(value),
@@ -327,8 +327,8 @@ impl fmt::Display for Marker<'_> {
             Self::Ended(generation) => write!(f, "ended-{generation}"),
             Self::Deleted(episode) => write!(f, "deleted-{episode}"),
             Self::Hint(hint) => write!(f, "hint-{hint}"),
-            Self::Thinned(pattern) => write!(f, "thinned-{pattern}"),
-            Self::Stripped(pattern) => write!(f, "stripped-{pattern}"),
+            Self::EpisodesDeleted(pattern) => write!(f, "thinned-{pattern}"),
+            Self::EmbeddingErased(pattern) => write!(f, "stripped-{pattern}"),
             Self::HasDeletions => write!(f, "deletions"),
             Self::SpaceErasedAt(time) => write!(f, "cleared-{time}"),
             Self::Retired(id) => write!(f, "retired-{id}"),
@@ -416,8 +416,8 @@ mod tests {
                 Marker::Hint(hint),
                 "hint-0000000000000001-00000002-0000000000000003",
             ),
-            (Marker::Thinned(id), "thinned-ID"),
-            (Marker::Stripped(id), "stripped-ID"),
+            (Marker::EpisodesDeleted(id), "thinned-ID"),
+            (Marker::EmbeddingErased(id), "stripped-ID"),
             (Marker::HasDeletions, "deletions"),
             (Marker::SpaceErasedAt(7), "cleared-7"),
             (Marker::Retired(id), "retired-ID"),

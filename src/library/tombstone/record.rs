@@ -46,8 +46,8 @@ pub struct Tombstone {
     /// Digests of episodes that were retracted.
     pub retracted: BTreeSet<Digest>,
     /// Id digests of the similar patterns that remained when this pattern was removed. This
-    /// pattern's own digest is included as a sentinel, to distinguish "no survivors" from "not
-    /// recorded" (an empty set).
+    /// pattern's own digest is always included, to distinguish "no survivors" from "not recorded"
+    /// (an empty set).
     pub survivors: BTreeSet<Digest>,
     /// Like `survivors`, for the similar patterns that kept citing the retracted episodes.
     pub citing_survivors: BTreeSet<Digest>,
@@ -126,8 +126,8 @@ impl Tombstone {
                 | Marker::Ended(_)
                 | Marker::Deleted(_)
                 | Marker::Hint(_)
-                | Marker::Thinned(_)
-                | Marker::Stripped(_)
+                | Marker::EpisodesDeleted(_)
+                | Marker::EmbeddingErased(_)
                 | Marker::HasDeletions
                 | Marker::SpaceErasedAt(_)
                 | Marker::Retired(_)
@@ -217,7 +217,7 @@ impl Tombstone {
 
     /// Whether the tombstone covers a similar pattern with another id (rule 2).
     pub fn covers_similar(&self, pattern: &Pattern) -> bool {
-        if self.is_remainder(pattern) {
+        if self.is_undone_without_embedding(pattern) {
             true
         } else if self.survivors.is_empty() {
             let is_shared =
@@ -241,7 +241,7 @@ impl Tombstone {
     }
 
     /// Whether `pattern` is what a concurrent write has left of a pattern that a feed undid.
-    pub fn is_remainder(&self, pattern: &Pattern) -> bool {
+    pub fn is_undone_without_embedding(&self, pattern: &Pattern) -> bool {
         !self.undone.is_empty()
             && pattern.embedding.is_none()
             && self.undone.contains(&id_digest(&pattern.id))

@@ -9,7 +9,7 @@ use consilience_crdt::model::{
 };
 
 use super::content::real_label;
-use super::coverage::{Related, Suspect};
+use super::coverage::{CoveredPattern, Related};
 use super::index::{Entry, TombstoneIndex};
 use super::updates::deactivate;
 use super::verdict::Verdict;
@@ -35,14 +35,14 @@ impl TombstoneIndex {
     }
 
     /// Builds the changes that restore suppressed evidence to patterns that were written again
-    /// manually, or whose tombstones are inactive, and deactivates their tombstones. One of the
-    /// `suspects` does not get the old evidence of the tombstones that count against it.
+    /// manually, or whose tombstones are inactive, and deactivates their tombstones. A pattern in
+    /// `covered_patterns` does not get the old evidence of the tombstones that count against it.
     ///
     /// `now` is in milliseconds since the Unix epoch, and `nonce` is a random number.
     pub fn restore_rewritten(
         &mut self,
         related: &Related,
-        suspects: &BTreeMap<PatternId, Suspect>,
+        covered_patterns: &BTreeMap<PatternId, CoveredPattern>,
         now: u64,
         nonce: u64,
     ) -> Vec<Change> {
@@ -65,10 +65,10 @@ impl TombstoneIndex {
                         .iter()
                         .any(|pattern| pattern.episodes.contains(episode))
             });
-            if let Some(suspect) = suspects.get(&pattern.id)
+            if let Some(covered) = covered_patterns.get(&pattern.id)
                 && !missing.is_empty()
             {
-                let judgement = self.judge_recorded(&suspect.tombstones);
+                let judgement = self.judge_recorded(&covered.tombstones);
                 missing.retain(|episode| !judgement.old.contains(episode));
             }
             changes.extend(self.restore_evidence(*index, Some(pattern), missing, now));
@@ -76,13 +76,13 @@ impl TombstoneIndex {
             // If a concurrent write kept part of the removed pattern alive, restore its
             // description.
             let id = &tombstone.pattern.id;
-            let remainder = patterns
+            let still_stored = patterns
                 .iter()
                 .find(|other| other.id == *id && other.id != pattern.id);
-            if let Some(remainder) = remainder {
+            if let Some(still_stored) = still_stored {
                 changes.extend(self.restore_evidence(
                     *index,
-                    Some(remainder),
+                    Some(still_stored),
                     BTreeSet::new(),
                     now,
                 ));
@@ -101,21 +101,21 @@ impl TombstoneIndex {
     pub fn restore_returned(
         &self,
         related: &Related,
-        suspects: &BTreeMap<PatternId, Suspect>,
+        covered_patterns: &BTreeMap<PatternId, CoveredPattern>,
         is_by_meaning: bool,
         now: u64,
     ) -> Vec<Change> {
         let mut to_restore = Vec::new();
         let mut cited_episodes = BTreeSet::new();
         let mut unmatched: BTreeSet<usize> = related.keys().copied().collect();
-        for suspect in suspects.values() {
-            for index in &suspect.tombstones {
+        for covered in covered_patterns.values() {
+            for index in &covered.tombstones {
                 unmatched.remove(index);
             }
-            if suspect.verdict == Verdict::Returned {
-                cited_episodes.extend(suspect.pattern.episodes.iter().cloned());
-                let evidence = self.judge_recorded(&suspect.tombstones).new;
-                to_restore.push((suspect.tombstones[0], Some(&*suspect.pattern), evidence));
+            if covered.verdict == Verdict::Returned {
+                cited_episodes.extend(covered.pattern.episodes.iter().cloned());
+                let evidence = self.judge_recorded(&covered.tombstones).new;
+                to_restore.push((covered.tombstones[0], Some(&*covered.pattern), evidence));
             }
         }
 

@@ -50,8 +50,10 @@ pub struct Sentinel {
     /// The episodes that are erased, and not deleted.
     pub(super) erased: Digests,
     pub(super) deleted: Digests,
-    pub(super) thinned: Digests,
-    pub(super) stripped: Digests,
+    /// The patterns from which a deleted episode was retracted.
+    pub(super) with_deleted_episodes: Digests,
+    /// The patterns whose embedding was erased.
+    pub(super) with_erased_embedding: Digests,
     /// The markers that belong to the exemptions.
     pub(super) exemptions: Vec<EpisodeId>,
     /// The hints of the episodes, by their salt. Empty unless every episode has one.
@@ -63,7 +65,9 @@ pub struct Sentinel {
 impl Sentinel {
     /// Decodes a pattern that [holds digests](holds_digests).
     pub fn read(pattern: &Pattern) -> Self {
-        let [mut erased, mut deleted, mut thinned, mut stripped] = [const { Vec::new() }; 4];
+        let [mut erased, mut deleted] = [const { Vec::new() }; 2];
+        let mut with_deleted_episodes = Vec::new();
+        let mut with_erased_embedding = Vec::new();
         let mut exemptions = Vec::new();
         let mut hints = BTreeMap::<u64, Vec<u32>>::new();
         let mut hinted = Vec::new();
@@ -71,8 +75,8 @@ impl Sentinel {
             match Marker::parse(episode) {
                 Some(Marker::Erased(digest)) => erased.push(digest),
                 Some(Marker::Deleted(digest)) => deleted.push(digest),
-                Some(Marker::Thinned(digest)) => thinned.push(digest),
-                Some(Marker::Stripped(digest)) => stripped.push(digest),
+                Some(Marker::EpisodesDeleted(digest)) => with_deleted_episodes.push(digest),
+                Some(Marker::EmbeddingErased(digest)) => with_erased_embedding.push(digest),
                 Some(Marker::Hint(Hint { salt, hash, target })) => {
                     hints.entry(salt).or_default().push(hash);
                     hinted.push(target);
@@ -90,13 +94,17 @@ impl Sentinel {
         if !episodes.all(|digest| hinted.binary_search(&prefix(digest)).is_ok()) {
             hints.clear();
         }
-        let size = erased.len() + deleted.len() + thinned.len() + stripped.len() + exemptions.len();
+        let size = erased.len()
+            + deleted.len()
+            + with_deleted_episodes.len()
+            + with_erased_embedding.len()
+            + exemptions.len();
         let deleted = Digests::from_iter(deleted);
         Self {
             erased: Digests::from_iter(erased).without(&deleted),
             deleted,
-            thinned: Digests::from_iter(thinned),
-            stripped: Digests::from_iter(stripped),
+            with_deleted_episodes: Digests::from_iter(with_deleted_episodes),
+            with_erased_embedding: Digests::from_iter(with_erased_embedding),
             exemptions,
             hints,
             size,

@@ -66,10 +66,10 @@ impl TombstoneIndex {
         nonce: u64,
     ) -> Vec<Change> {
         // The user cannot have chosen to keep a pattern that is hidden.
-        let suspects = self.suspects(related);
+        let covered_patterns = self.covered_patterns(related);
         similar.retain(|pattern| {
-            let suspect = suspects.get(&pattern.id);
-            suspect.is_none_or(|suspect| !suspect.verdict.hides())
+            let covered = covered_patterns.get(&pattern.id);
+            covered.is_none_or(|covered| !covered.verdict.hides())
         });
         let kind = if let Change::Retract(_, episodes) = change {
             similar.retain(|pattern| !pattern.episodes.is_disjoint(episodes));

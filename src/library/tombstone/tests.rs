@@ -94,10 +94,10 @@ fn related(index: &TombstoneIndex, patterns: &[Pattern]) -> Related {
 /// Returns the verdict on the first of the stored patterns.
 fn verdict(tombstones: &[Pattern], patterns: &[Pattern]) -> Verdict {
     let index = index(tombstones);
-    let suspect = index
-        .suspects(&related(&index, patterns))
+    let covered = index
+        .covered_patterns(&related(&index, patterns))
         .remove(&patterns[0].id);
-    suspect.map_or(Verdict::Unaffected, |suspect| suspect.verdict)
+    covered.map_or(Verdict::Unaffected, |covered| covered.verdict)
 }
 
 /// Returns the verdict on a report by id, in a space without patterns.
@@ -240,7 +240,7 @@ fn after_retraction(markers: &[Marker], pattern: Pattern) -> Option<BTreeSet<Epi
     let index = index(&[with(retraction, markers), by_meaning()]);
     let related = related(&index, std::slice::from_ref(&pattern));
     match index
-        .overrides(&related, &index.suspects(&related))
+        .overrides(&related, &index.covered_patterns(&related))
         .remove(&pattern.id)
     {
         Some(visible) => Some(visible?.episodes.clone()),
@@ -298,7 +298,10 @@ fn a_removal_covers_a_pattern_whose_embedding_was_deleted_only_if_it_has_no_othe
     let id = format!("{ERASED_PREFIX}salt");
     let tombstones = [
         with(tombstone("a", "1 2", ""), &[survivor("a")]),
-        with(stored(&id, "", SUN), &[Marker::Thinned(salted(&id, &"b"))]),
+        with(
+            stored(&id, "", SUN),
+            &[Marker::EpisodesDeleted(salted(&id, &"b"))],
+        ),
         by_meaning(),
     ];
     let judge = |id, cited| verdict(&tombstones, &[without_embedding(id, cited)]);

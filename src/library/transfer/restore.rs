@@ -85,7 +85,7 @@ impl<'a> Restorable<'a> {
         }
 
         self.erased.redact(&mut pattern, false);
-        if self.erased.is_baseless(&pattern) && !self.is_continued(&pattern.id)? {
+        if self.erased.is_emptied_by_deletions(&pattern) && !self.is_continued(&pattern.id)? {
             return Ok(None);
         }
         Ok(Some(pattern))

@@ -123,10 +123,11 @@ fn check_belief(
         // A pattern that has lost its embedding is a belief of its own, and can have the same quote
         // as any member of another.
         hits.retain(|hit| {
-            let is_remainder = hit.belief.embedding().is_empty() || belief.embedding().is_empty();
+            let lacks_embedding =
+                hit.belief.embedding().is_empty() || belief.embedding().is_empty();
             let mut cited = hit.belief.episodes();
             is_plain
-                || !is_remainder
+                || !lacks_embedding
                 || hit.belief.id() == belief.id()
                 || !cited.any(|id| words_of(number_of(id.as_str())) == words)
         });

@@ -129,7 +129,8 @@ impl Deletions {
 
         if is_main {
             let ids = retractions.iter().map(|(id, _)| id);
-            self.update_sentinels(self.erased.thin(ids, random()?)?, writer)?;
+            let updates = self.erased.record_episode_deletions(ids, random()?)?;
+            self.update_sentinels(updates, writer)?;
         }
         let has_retracted = !retractions.is_empty();
         for (id, found) in retractions {
@@ -197,15 +198,15 @@ impl Deletions {
     }
 }
 
-/// Whether a pattern is [baseless](Erased::is_baseless), and no later part has episodes left. Only
-/// the first part has the description.
+/// Whether deletions have [emptied](Erased::is_emptied_by_deletions) a pattern, and no later part
+/// has episodes left. Only the first part has the description.
 pub fn must_disappear(
     pattern: &Pattern,
     erased: &Erased,
     space: &SpaceName,
     writer: &Writer,
 ) -> Result<bool> {
-    if !pattern.is_whole() || !erased.is_baseless(pattern) {
+    if !pattern.is_whole() || !erased.is_emptied_by_deletions(pattern) {
         return Ok(false);
     }
 

@@ -3,7 +3,7 @@
 //! The adapter converts between Engram's types and those of a [`Tenant`]. Try it against a stand-in
 //! for Engram with `cargo run --example engram_adapter`.
 //!
-//! `docs/library/engram.md` adds the lines between the two markers to Engram.
+//! `docs/library/engram.md` adds the lines between the two delimiting comments to Engram.
 #![allow(clippy::cast_possible_truncation)] // Engram uses `f32`.
 
 pub mod engram_core;

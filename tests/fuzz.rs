@@ -329,7 +329,7 @@ fn log_files(mut input: &[u8]) -> std::io::Result<(TemporaryFiles, Vec<&[u8]>)> 
         if *checksum == [0; 4] {
             damaged.push(log.end());
         }
-        // Markers and drop records have the highest space number.
+        // Extent records and drop records have the highest space number.
         let space = match *space {
             u8::MAX => u16::MAX,
             space => space.into(),

@@ -252,11 +252,11 @@ fn a_moved_store_does_not_write_to_its_old_path() {
 
     let other = Store::open(&old).unwrap().space("other").unwrap();
     other.observe(rain(1)).unwrap();
-    let marker = fs::read(old.join("log/next")).unwrap();
+    let shutdown_file = fs::read(old.join("log/next")).unwrap();
     moved.observe(large(2_000)).unwrap_err();
     drop((store, moved));
     assert_eq!(fs::read_dir(old.join("log")).unwrap().count(), 2);
-    assert_eq!(fs::read(old.join("log/next")).unwrap(), marker);
+    assert_eq!(fs::read(old.join("log/next")).unwrap(), shutdown_file);
     drop(other);
     assert_eq!(
         ids(&Store::open(&old).unwrap().space("other").unwrap()),

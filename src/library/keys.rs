@@ -5,26 +5,26 @@
 //! The same rules hold for personal and shared keys, and for folders and git. `key_family.rs`
 //! defines families, generations and rivals, and `exchange/markers.rs` applies them to a folder.
 //!
-//! 1. **Announce.** Each exchange, even by a stopped store, leaves an empty marker
-//!    `gen-GENERATION-KEYID-TAG`. The tag is keyed BLAKE3 of both fields, under a key derived from
-//!    the family secret. Markers with wrong tags are ignored.
-//! 2. **Stop.** A store saves the markers of the two highest rivals, and exchanges no data with any
-//!    remote until neither is a rival of its current key. Meanwhile it publishes no keys of shared
-//!    memories. Network peers are exempt.
+//! 1. **Announce.** Each exchange, even by a stopped store, leaves an announcement, which is the
+//!    empty file `gen-GENERATION-KEYID-TAG`. The tag is keyed BLAKE3 of both fields, under a key
+//!    derived from the family secret. Announcements with wrong tags are ignored.
+//! 2. **Stop.** A store saves the announcements of the two highest rivals, and exchanges no data
+//!    with any remote until neither is a rival of its current key. Meanwhile it publishes no keys
+//!    of shared memories. Network peers are exempt.
 //! 3. **Rotate past the rival.** The new generation exceeds those of the store and its rivals.
 //! 4. **Never go back.** Within a family, a personal store takes another key only if its generation
 //!    is higher, or the key comes from a key file. Shared keys merge.
 //! 5. **Clean up.** Files of lower generations and of the store's former keys are deleted, and
-//!    markers stay. A personal store refuses a remote that has files of other families, but no file
-//!    or marker of its family.
+//!    announcements stay. A personal store refuses a remote that has files of other families, but
+//!    no file or announcement of its family.
 //! 6. **A configuration can be rolled back.** A node refuses a key from a key file that it has
 //!    replaced, or that precedes its own. A key file also cannot undo `leave`, or take the store
 //!    out of a cluster that it has joined by ticket. `join --accept-key` lifts this rule for one
 //!    key, until the key next changes.
 //!
-//! The family secret only identifies the family and authenticates markers. Key ids, pseudonyms,
-//! gossip topics and all encryption keys are derived from the whole key. `leave` starts a new
-//! family.
+//! The family secret only identifies the family and authenticates announcements. Key ids,
+//! pseudonyms, gossip topics and all encryption keys are derived from the whole key. `leave` starts
+//! a new family.
 
 mod key_family;
 mod keyring;

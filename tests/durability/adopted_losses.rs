@@ -1,4 +1,4 @@
-//! One replica loses a write that it has not sent, and the healthy ones adopt its marker.
+//! One replica loses a write that it has not sent, and the healthy ones adopt its damage flag.
 
 use std::sync::{Arc, Mutex};
 
@@ -115,7 +115,7 @@ fn an_adopter_passes_its_removals_on() {
 #[test]
 fn a_catch_up_from_an_adopter_applies_its_removals_and_keeps_what_it_has_lost() {
     let mut nodes = cluster(REMOVER);
-    // The peer has every event that the adopter doubts, so it takes no marker.
+    // The peer has every event that the adopter doubts, so it does not adopt the damage flag.
     nodes[DAMAGED].replica.accept_loss().unwrap();
     pull(&mut nodes, AWAY, DAMAGED);
     nodes[REMOVER].remove("kept");

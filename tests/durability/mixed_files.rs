@@ -99,7 +99,8 @@ fn has_intact_log(store: &Path, clones: [&Path; 2]) -> bool {
 #[ignore = "slow"]
 fn files_of_a_diverged_clone_never_mix_up_patterns() {
     let mut intact_logs = 0;
-    // Seed 85 combines a log that has no end marker with the index of a compacted clone.
+    // Seed 85 combines a log that does not end with an extent record with the index of a compacted
+    // clone.
     let regression = has_default_seeds().then_some(85);
     for seed in regression.into_iter().chain(seeds(20, 20)) {
         let mut random = Random::new(seed);

@@ -1,8 +1,8 @@
 //! Simulates erasures among nodes that go offline, catch up, use a shared folder, move spaces,
 //! rotate their key and are cloned.
 //!
-//! Every write has a unique **marker** as its content. After each step in which a node becomes
-//! idle, the bytes of its logs are searched for the markers that an erasure covers. The nodes run
+//! Every write has a unique **canary** as its content. After each step in which a node becomes
+//! idle, the bytes of its logs are searched for the canaries that an erasure covers. The nodes run
 //! the production code of `replica/`, on one thread and in virtual time.
 
 mod checks;
@@ -30,7 +30,7 @@ const NODES_MAX: usize = 6;
 const HOUR_SECS: u64 = 3600;
 
 /// The number of a write.
-type Marker = usize;
+type Canary = usize;
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 /// An erasure, as the checks know it.
@@ -39,8 +39,8 @@ struct Expected {
     space: SpaceName,
     /// The events of the request, with their hashes.
     events: Vec<VersionRow>,
-    /// The markers that those events have removed.
-    markers: BTreeSet<Marker>,
+    /// The canaries that those events have removed.
+    canaries: BTreeSet<Canary>,
 }
 
 struct History {
@@ -54,8 +54,8 @@ struct History {
     /// The newest cluster key.
     key: usize,
     written: usize,
-    /// The markers that no node has removed, with their spaces.
-    surviving: BTreeMap<Marker, SpaceName>,
+    /// The canaries that no node has removed, with their spaces.
+    surviving: BTreeMap<Canary, SpaceName>,
     erasures: Vec<Expected>,
     totals: Totals,
 }
@@ -182,17 +182,17 @@ impl History {
         }
     }
 
-    /// Writes a new marker, as an episode or as a label and text that replace the previous ones.
+    /// Writes a new canary, as an episode or as a label and text that replace the previous ones.
     fn write(&mut self, node: usize, space: &SpaceName, pattern: PatternId) -> Result<()> {
         if !self.nodes[node].replicas.contains_key(space) {
             return Ok(());
         }
         self.written += 1;
         self.surviving.insert(self.written, space.clone());
-        let marker = checks::format_marker(self.written);
+        let canary = checks::format_canary(self.written);
 
         let change = if self.random.percent(25) {
-            Change::CiteMissing(pattern, [EpisodeId::new(&marker)?].into())
+            Change::CiteMissing(pattern, [EpisodeId::new(&canary)?].into())
         } else {
             Change::Observe(Observation {
                 pattern,
@@ -200,8 +200,8 @@ impl History {
                 episodes: [EpisodeId::new(&self.written.to_string())?].into(),
                 opinion: None,
                 description: Some(NewDescription {
-                    label: Some(Label::new(&marker)?),
-                    text: Some(Text::new(&marker)?),
+                    label: Some(Label::new(&canary)?),
+                    text: Some(Text::new(&canary)?),
                     ..NewDescription::default()
                 }),
                 weight: None,
@@ -211,7 +211,7 @@ impl History {
         self.change(node, space, &change)
     }
 
-    /// Applies a change, and records the markers that it removes.
+    /// Applies a change, and records the canaries that it removes.
     fn change(&mut self, node: usize, space: &SpaceName, change: &Change) -> Result<()> {
         let Node {
             replicas, removed, ..
@@ -221,11 +221,11 @@ impl History {
         };
 
         let key = replica.key(change.pattern());
-        let before = checks::markers_in(&replica.state(&key)?);
+        let before = checks::canaries_in(&replica.state(&key)?);
         replica.write(change, self.now * 1000)?;
-        for marker in &before - &checks::markers_in(&replica.state(&key)?) {
-            self.surviving.remove(&marker);
-            removed.push((space.clone(), change.pattern().clone(), marker));
+        for canary in &before - &checks::canaries_in(&replica.state(&key)?) {
+            self.surviving.remove(&canary);
+            removed.push((space.clone(), change.pattern().clone(), canary));
         }
         Ok(())
     }
@@ -273,7 +273,7 @@ impl History {
             id: request.id.clone(),
             space: space.clone(),
             events,
-            markers: covered.map(|(.., marker)| *marker).collect(),
+            canaries: covered.map(|(.., canary)| *canary).collect(),
         });
         erasure::add(eraser, &[request])?;
         self.totals.count("erasures");

@@ -39,7 +39,7 @@ fn planted_bugs_bring_erased_markers_back() {
     for rule in [Rule::SkipRemoved, Rule::Stamp] {
         let mut failures = (1..2_000).map(|seed| without(Some(rule), || erasure::run(seed)));
         let failure = failures.find_map(Result::err).unwrap_or_default();
-        assert!(failure.contains(" marker "), "{rule:?}: {failure}");
+        assert!(failure.contains(" canary "), "{rule:?}: {failure}");
     }
 }
 

@@ -7,9 +7,9 @@ use consilience::{Error, ErrorKind, Observation, Store};
 
 use super::{dump, ids, rain};
 
-/// An output that runs a function when it gets the first line with a marker.
+/// An output that runs a function when it gets the first line that contains `trigger`.
 struct Paused<'a, F> {
-    marker: &'a str,
+    trigger: &'a str,
     run: Option<F>,
     text: String,
 }
@@ -17,7 +17,7 @@ struct Paused<'a, F> {
 impl<F: FnOnce()> Write for Paused<'_, F> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.text.push_str(str::from_utf8(line).unwrap());
-        if let Some(run) = self.run.take_if(|_| self.text.contains(self.marker)) {
+        if let Some(run) = self.run.take_if(|_| self.text.contains(self.trigger)) {
             run();
         }
         Ok(line.len())
@@ -28,15 +28,15 @@ impl<F: FnOnce()> Write for Paused<'_, F> {
     }
 }
 
-/// Backs up a store, and calls `run` at the first line that has `marker`.
-pub fn back_up(store: &Store, marker: &str, run: impl FnOnce()) -> Result<String, Error> {
+/// Backs up a store, and calls `run` at the first line that has `trigger`.
+pub fn back_up(store: &Store, trigger: &str, run: impl FnOnce()) -> Result<String, Error> {
     let mut output = Paused {
-        marker,
+        trigger,
         run: Some(run),
         text: String::new(),
     };
     store.dump(&mut output)?;
-    assert!(output.run.is_none(), "no line has {marker}");
+    assert!(output.run.is_none(), "no line has {trigger}");
     Ok(output.text)
 }
 

@@ -149,7 +149,7 @@ fn one_damaged_record_costs_at_most_one_pattern() {
     }
 }
 
-/// The first record of a log file can be the end-of-log marker.
+/// The first record of a log file can be an extent record.
 #[test]
 fn each_log_file_lists_all_spaces() {
     let folder = tempfile::tempdir().unwrap();

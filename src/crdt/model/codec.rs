@@ -24,8 +24,8 @@ use super::ids::{Actor, Digest, Dot, Hash4, Key, PatternId};
 /// The wire format version, included in every frame header.
 pub const WIRE_VERSION: u8 = 1;
 /// The first byte of an encoded event in formats 1 to 3, which doubles as a version tag. It is the
-/// array marker for 6, 7 or 8 fields. An event uses the oldest format that can represent it. A
-/// future version must start with a different byte.
+/// `MessagePack` format byte of an array with 6, 7 or 8 fields. An event uses the oldest format
+/// that can represent it. A future version must start with a different byte.
 pub const EVENT_VERSIONS: [u8; 3] = [0x96, 0x97, 0x98];
 /// Maximum frame size in bytes, excluding the header.
 pub const FRAME_MAX: usize = 256 * 1024;
@@ -256,16 +256,16 @@ pub fn split_value(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     Some(bytes.split_at(bytes.len() - rest.len()))
 }
 
-/// Parses the first `MessagePack` marker. Returns the number of bytes to skip (a whole scalar or
-/// string, or the header of an array or map) and the number of child values that follow.
+/// Parses the start of the first `MessagePack` value. Returns the number of bytes to skip (a whole
+/// scalar or string, or the header of an array or map) and the number of child values that follow.
 fn first_value(bytes: &[u8]) -> Option<(usize, usize)> {
-    let marker = *bytes.first()?;
+    let format = *bytes.first()?;
     let number = |width: usize| -> Option<usize> {
         let digits = bytes.get(1..=width)?.iter();
         Some(digits.fold(0, |number, digit| number << 8 | usize::from(*digit)))
     };
-    let low = |mask: u8| usize::from(marker & mask);
-    Some(match marker {
+    let low = |mask: u8| usize::from(format & mask);
+    Some(match format {
         0x80..=0x8f => (1, 2 * low(0x0f)),
         0x90..=0x9f => (1, low(0x0f)),
         0xa0..=0xbf => (1 + low(0x1f), 0),

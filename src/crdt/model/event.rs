@@ -171,7 +171,7 @@ pub struct Event {
 }
 
 /// The serialized form of an event. Format 1 has the first six fields. Format 2 adds `contents` and
-/// leaves `embedding` nil. Format 3 appends a nil marker, so that older versions reject the event.
+/// leaves `embedding` nil. Format 3 appends a nil field, so that earlier versions reject the event.
 #[derive(Deserialize)]
 struct Fields {
     dot: Dot,

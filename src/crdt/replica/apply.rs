@@ -309,7 +309,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         let mut new_contents: Places = new_contents.collect();
 
         let in_place = if self.lost.contains_key(&key) {
-            // The marker depends on the whole result.
+            // The loss record depends on the whole result.
             InPlace::NeedsWholePattern
         } else if self.has(&key) {
             self.storage.apply_in_place(&key, event, &new_contents)?

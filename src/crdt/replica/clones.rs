@@ -39,7 +39,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         let is_own = |opinion: Opinion| {
             [Some(self.author.id), self.clone_id].contains(&Some(opinion.replica))
         };
-        // An existing marker already decides for all events of the actor.
+        // An existing record of foreign events already decides for all events of the actor.
         let is_decided = self.has_applied(dot) || self.foreign.contains_key(&dot.actor);
         if !entry.opinion.is_some_and(is_own) || is_decided {
             return Ok(());
@@ -50,7 +50,7 @@ impl<S: Storage + ?Sized> Replica<S> {
             .map(drop)
     }
 
-    /// Applies a marker written by [`Replica::mark_if_foreign`]: events of `actor` after the
+    /// Applies a record written by [`Replica::mark_if_foreign`]: events of `actor` after the
     /// counter `own` are foreign.
     pub(super) fn set_foreign(&mut self, actor: Actor, own: u64, rows: &mut Batch) {
         self.foreign.insert(actor, own);
@@ -258,8 +258,8 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 }
 
-/// Builds the marker that makes the events of `actor` after `own` foreign. It is encoded as an
-/// empty hash list, which older versions ignore.
+/// Builds the record that makes the events of `actor` after `own` foreign. The record is encoded as
+/// an empty hash list, which earlier versions ignore.
 pub(super) fn foreign(actor: Actor, own: u64) -> Record {
     Record::OldHashes(vec![EventHashes {
         actor,

@@ -242,7 +242,7 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     fn merge_pattern(&mut self, key: Key, catch_up: &CatchUp, rows: &mut Batch) -> Result<()> {
         let state = match catch_up.patterns[&key] {
-            // Both logs are damaged, so this peer cannot clear the marker.
+            // Both logs are damaged, so this peer cannot clear the damage flag.
             Theirs::Nothing if key == DAMAGED_LOG && catch_up.has_lost_records => return Ok(()),
             Theirs::Nothing => None,
             Theirs::Lost => return self.merge_lost(key, catch_up, rows),
@@ -320,7 +320,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         let is_new = !includes(&self.versions, &catch_up.versions) && Rule::Report.holds();
         if key == DAMAGED_LOG && !self.has_own_damage() {
             if is_new {
-                self.adopt_marker(&catch_up.versions, rows);
+                self.adopt_damage_flag(&catch_up.versions, rows);
             }
         } else if is_new || self.has_lost_entries(&key) {
             let versions = self.versions_after_merge(catch_up);

@@ -5,13 +5,13 @@
 //! only a peer that has all of its events can restore it.
 //!
 //! If the index still has its entries, a lost pattern **lacks only contents:** texts, embeddings or
-//! metadata. Its marker then lists no events, and the entries change and replicate as usual.
+//! metadata. Its loss record then lists no events, and the entries change and replicate as usual.
 //! Any peer or write that has those contents restores it.
 //!
 //! Damage is detected when a record is read. While the index is intact, only a repair or a
 //! compaction marks patterns as lost, and a pull asks for a pattern only once it is marked.
 //!
-//! If the log is damaged and the index is gone, the sentinel `DAMAGED_LOG` makes the root differ
+//! If the log is damaged and the index is gone, the damage flag `DAMAGED_LOG` makes the root differ
 //! from every healthy peer's, and merges restore missing entries. It stays until a merge with a
 //! peer that has all of this replica's events and no lost patterns. `repair/adoption.rs` describes
 //! its effect on peers.
@@ -121,8 +121,8 @@ impl<S: Storage + ?Sized> Replica<S> {
         Ok(())
     }
 
-    /// Sets the `DAMAGED_LOG` marker, so that data missing locally is not mistaken for a removal.
-    /// `versions` has the events whose effects may be missing.
+    /// Sets the damage flag, so that data missing locally is not mistaken for a removal. `versions`
+    /// has the events whose effects may be missing.
     pub(super) fn mark_log_damaged(&mut self, mut versions: Versions, rows: &mut Batch) {
         if let Some(earlier) = self.lost.get(&DAMAGED_LOG) {
             versions.merge(Versions::clone(&earlier.versions));
@@ -144,8 +144,8 @@ impl<S: Storage + ?Sized> Replica<S> {
         rows.push(IndexChange::Lost(key, lost));
     }
 
-    /// Builds the marker for a pattern that changed while lost. No real state matches its random
-    /// digest.
+    /// Builds the loss record for a pattern that changed while lost. No real state matches its
+    /// random digest.
     pub(super) fn lost_with_random_digest(
         &mut self,
         id: Option<PatternId>,
@@ -252,7 +252,7 @@ impl Lost {
 }
 
 impl Stored {
-    /// Returns the marker for a pattern that has all its entries, if it lacks contents.
+    /// Returns the loss record for a pattern that has all its entries, if it lacks contents.
     pub(super) fn missing_contents(&self) -> Option<Lost> {
         let found = check_all_contents(&self.pattern, &self.entries, self.contents.len());
         found.is_err().then(|| Lost {

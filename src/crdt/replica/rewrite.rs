@@ -1,7 +1,7 @@
 //! Compacts the log of a replica in small steps, while the replica stays in use.
 //!
 //! A rewrite makes the records before a position, the **cut**, unnecessary. It appends the data
-//! that may exist only in them: event hashes, the markers for forks and foreign events, fetched
+//! that may exist only in them: event hashes, the records of forks and foreign events, fetched
 //! states, and a snapshot of each pattern. All of that comes from the index, so a rewrite also
 //! works if the old records are damaged.
 //!
@@ -30,7 +30,8 @@ use crate::model::{Actor, Key, TotalSize};
 const HASHES_PER_STEP: u64 = 64;
 /// The bytes that a rewrite copies for each event, which are its hash.
 const EVENT_BYTES: u64 = 5;
-/// The bytes that it copies for each actor or marker, and that the actor takes in start records.
+/// The bytes that a rewrite copies for each actor or record of a fork or of foreign events, and
+/// that an actor takes in start records.
 const ACTOR_BYTES: u64 = 64;
 /// The bytes of one row of a version vector.
 const VERSION_BYTES: u64 = 12;
@@ -76,7 +77,8 @@ impl<S: Storage + ?Sized> Replica<S> {
             .map(|key| self.digests.size(&key).entries.into())
     }
 
-    /// The part of [`Replica::live_size`] that hashes and markers take.
+    /// The part of [`Replica::live_size`] that is taken by hashes and by the records of forks and
+    /// foreign events.
     pub fn history_size(&self) -> TotalSize {
         let actors = self.versions.dots.len() + self.forks.len() + self.foreign.len();
         let events: u64 = self.versions.dots.values().sum();
@@ -114,11 +116,12 @@ impl<S: Storage + ?Sized> Replica<S> {
         debug_assert!(!self.is_merging());
         let mut rewrite = self.resume_rewrite(cut, Some(Key::default()));
 
-        // The marker changes how every pattern is merged, so a replay needs it before any snapshot.
+        // The damage flag changes how every pattern is merged, so a replay needs it before any
+        // snapshot.
         if rewrite.unselected.remove(&DAMAGED_LOG) {
             self.write_snapshot(DAMAGED_LOG)?;
         }
-        self.copy_markers()?;
+        self.copy_fork_and_foreign_records()?;
 
         // An empty list of hashes would mark its actor as foreign.
         let dots = self.versions.iter().filter(|dot| dot.counter > 0);
@@ -283,8 +286,8 @@ impl<S: Storage + ?Sized> Replica<S> {
         Ok(())
     }
 
-    /// Appends the markers for forks and foreign events again.
-    fn copy_markers(&mut self) -> Result<()> {
+    /// Appends the records of forks and foreign events again.
+    fn copy_fork_and_foreign_records(&mut self) -> Result<()> {
         for actor in self.forks.clone() {
             // The events have their new dots already.
             self.record(Record::Fork(EventHashes {

@@ -35,9 +35,9 @@ pub type Random = Box<dyn FnMut() -> u64 + Send>;
 /// Index changes that are applied together.
 pub(super) type Batch = Vec<IndexChange>;
 
-/// Sentinel key in the set of lost patterns. Its presence means that log records were unreadable
-/// when the index was built, so any pattern may be incomplete. It is the highest key, so a merge
-/// clears it only after all real patterns.
+/// The damage flag, which is a reserved key in the set of lost patterns. Its presence means that
+/// log records were unreadable when the index was built, so any pattern may be incomplete. It is
+/// the highest key, so a merge clears it only after all real patterns.
 pub(super) const DAMAGED_LOG: Key = Digest([0xff; 16]);
 
 /// This node's replica of one space.

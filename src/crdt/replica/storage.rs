@@ -49,7 +49,7 @@ pub enum Record {
         key: Key,
         /// The state; `None` if the pattern does not exist.
         state: Option<State>,
-        /// The pattern's marker if it is lost, and otherwise `None`.
+        /// The pattern's loss record if it is lost, and otherwise `None`.
         lost: Option<Lost>,
     },
     /// The snapshot before this record has restored a lost pattern. Only watchers need to know.
@@ -256,7 +256,7 @@ pub struct Lost {
     /// Its digest in the tree. Any state with this digest restores it. If the pattern has changed
     /// since it was lost, this is a random value, which no state has.
     pub digest: Digest,
-    /// The events that are not in doubt, if the marker was adopted from a peer: see
+    /// The events that are not in doubt, if the damage flag was adopted from a peer: see
     /// `repair/adoption.rs`. Stored after the row or record, where earlier versions ignore it.
     #[serde(skip)]
     pub intact: Option<Arc<Versions>>,
@@ -530,8 +530,8 @@ pub struct Loaded {
     /// Set on the fast open path, which skips the slow read of the digests. The replica then
     /// supports only writes.
     pub is_fast_path: bool,
-    /// The markers of the lost patterns. A marker under the highest key means that the log was
-    /// damaged, so any pattern may be incomplete.
+    /// The loss records of the lost patterns. The record under the highest key is the damage flag,
+    /// which means that the log was damaged, so any pattern may be incomplete.
     pub lost: BTreeMap<Key, Lost>,
     /// The cursor of an unfinished merge, or `None` if no merge is in progress.
     pub merge: Option<Merge>,

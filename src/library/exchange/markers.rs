@@ -1,12 +1,12 @@
 //! Decides whether a key may use a shared folder: only the sole newest key of a family may.
 //!
-//! Each exchange announces its key with an empty marker file, and markers are never deleted. A
-//! store that has seen the marker of a rival (see `keys/key_family.rs`) is *stopped* in all
+//! Each exchange announces its key with an empty file, the *announcement*, which is never deleted.
+//! A store that has seen the announcement of a rival (see `keys/key_family.rs`) is *stopped* in all
 //! folders, until it has that key or a later one. New writes would otherwise reach whoever a
 //! rotation has excluded, and erased data could return.
 //!
-//! A marker that is far ahead, or that is not authenticated, only *pauses* the folder that holds
-//! it. Nobody without a key of the family can therefore change a store.
+//! An announcement that is far ahead, or that is not authenticated, only *pauses* the folder that
+//! holds it. Nobody without a key of the family can therefore change a store.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -30,13 +30,15 @@ pub fn announce(folder: &Folder, scan: &Scan) -> io::Result<Standing> {
     let key_file = &folder.key_file;
     let key = key_file.key();
     let names = file_names(&folder.path)?;
-    let markers: Vec<_> = names
+    let announcements: Vec<_> = names
         .iter()
-        .filter_map(|name| key.parse_marker(name))
+        .filter_map(|name| key.parse_announcement(name))
         .collect();
 
-    let earlier = markers.iter().filter(|marker| marker.lead < 0);
-    let mut replaced: BTreeSet<_> = earlier.map(|marker| marker.id).collect();
+    let earlier = announcements
+        .iter()
+        .filter(|announcement| announcement.lead < 0);
+    let mut replaced: BTreeSet<_> = earlier.map(|announcement| announcement.id).collect();
     let former = key_file.former_keys()?;
     replaced.extend(
         former
@@ -49,7 +51,7 @@ pub fn announce(folder: &Folder, scan: &Scan) -> io::Result<Standing> {
 
     // The name of a shared store's subdirectory identifies the family.
     let has_family = key_file.is_shared()
-        || !markers.is_empty()
+        || !announcements.is_empty()
         || !scan.by_space.is_empty()
         || scan
             .other_keys
@@ -59,13 +61,15 @@ pub fn announce(folder: &Folder, scan: &Scan) -> io::Result<Standing> {
         return Ok(Standing::Foreign);
     }
 
-    create(folder, &key.marker_name());
+    create(folder, &key.announcement_name());
     let unauthenticated = announce_to_earlier_versions(folder, &names, &replaced);
     if let Some(store) = key_file.store() {
-        key.save_rivals(store, &markers)?;
+        key.save_rivals(store, &announcements)?;
     }
 
-    let rival = markers.iter().find(|marker| key.is_rival(marker));
+    let rival = announcements
+        .iter()
+        .find(|announcement| key.is_rival(announcement));
     let (join, rotate) = if key_file.is_shared() {
         ("join", "--memory NAME invite --rotate")
     } else {
@@ -76,8 +80,8 @@ pub fn announce(folder: &Folder, scan: &Scan) -> io::Result<Standing> {
     } else if let Some(name) = rival.map(|rival| &rival.name).or(unauthenticated) {
         format!("use an empty remote, because the file {name} pauses this one")
     } else {
-        // Rotations by earlier versions changed the family, so any former key may hold erased
-        // data. A cluster that still uses such a key gets no marker, and writes its files again.
+        // Rotations by earlier versions changed the family, so any former key may hold erased data.
+        // A cluster that still uses such a key gets no announcement, and writes its files again.
         replaced.extend(former.iter().map(|former| former.naming.id));
         return Ok(Standing::Newest(replaced));
     };
@@ -88,8 +92,8 @@ pub fn announce(folder: &Folder, scan: &Scan) -> io::Result<Standing> {
     )))
 }
 
-/// Writes the unauthenticated markers that earlier versions read, and returns one of `names` that
-/// pauses the current key.
+/// Writes the unauthenticated announcements that earlier versions read, and returns one of `names`
+/// that pauses the current key.
 ///
 /// A shared store announces its key as `key-GENERATION-FINGERPRINT`. Other stores leave
 /// `replaced-KEYID` for each replaced key, but only in an atomic folder.
@@ -109,7 +113,7 @@ fn announce_to_earlier_versions<'a>(
 
         let generation_of = |name: &str| {
             let (generation, rest) = name.strip_prefix("key-")?.split_once('-')?;
-            // A sync tool's copy of this node's own marker has a longer name.
+            // A sync tool's copy of this node's own announcement has a longer name.
             generation.parse().ok().filter(|_| rest.len() == 16)
         };
         names
@@ -128,8 +132,8 @@ fn announce_to_earlier_versions<'a>(
     }
 }
 
-fn create(folder: &Folder, marker: &str) {
-    // The marker may exist. A folder that cannot be written can still be read, and the exchange
-    // reports it when there is something to send.
-    let _ = File::create_new(folder.path.join(marker));
+fn create(folder: &Folder, name: &str) {
+    // The announcement may exist. A folder that cannot be written can still be read, and the
+    // exchange reports it when there is something to send.
+    let _ = File::create_new(folder.path.join(name));
 }

@@ -13,7 +13,7 @@ use consilience_crdt::model::{
     drop_excess_episodes, large_episodes, without_opinion,
 };
 
-use super::legacy::parse_event_marker;
+use super::legacy::parse_event_episode;
 use super::run::{BATCH_SIZE, Run};
 use crate::store::{Observation, Space, timestamped};
 use crate::tombstone::{Admission, EpisodeTimes, Related};
@@ -222,7 +222,7 @@ impl Delta {
         let events = reported
             .episodes
             .iter()
-            .filter_map(parse_event_marker)
+            .filter_map(parse_event_episode)
             .collect();
         Self {
             observed: Change::Undo(reported.id.clone(), events),

@@ -11,18 +11,18 @@ use crate::store::timestamped;
 use crate::tombstone::retracted;
 use crate::writer::Result;
 
-/// Prefix of the marker episodes in which earlier versions recorded the events of a feed.
+/// The prefix of the episodes in which earlier versions recorded the events of a feed.
 const EVENT_PREFIX: &str = "\0event-";
 
 impl Spaces {
     /// Rewrites the data that earlier versions wrote for this feed, if there is any.
     pub fn migrate_legacy_writes(&self) -> Result<()> {
-        // Only earlier versions write event markers.
+        // Only earlier versions record events as episodes.
         let is_legacy = |previous: &Pattern| {
             previous
                 .episodes
                 .iter()
-                .any(|episode| parse_event_marker(episode).is_some())
+                .any(|episode| parse_event_episode(episode).is_some())
         };
         if !self
             .reported
@@ -46,7 +46,7 @@ impl Spaces {
                 let events = previous
                     .episodes
                     .iter()
-                    .filter_map(parse_event_marker)
+                    .filter_map(parse_event_episode)
                     .collect();
                 let episodes = previous
                     .episodes
@@ -55,7 +55,7 @@ impl Spaces {
                     .collect();
                 let missing = previous.episodes.difference(&stored.episodes);
                 let missing = missing
-                    .filter(|episode| parse_event_marker(episode).is_none())
+                    .filter(|episode| parse_event_episode(episode).is_none())
                     .cloned()
                     .collect();
                 tombstone_updates.extend(retracted(&stored, &missing));
@@ -86,7 +86,8 @@ impl Spaces {
     }
 }
 
-/// Parses a legacy event marker. Returns `None` for ordinary episodes.
-pub fn parse_event_marker(episode: &EpisodeId) -> Option<Dot> {
+/// Parses an episode in which an earlier version recorded an event. Returns `None` for ordinary
+/// episodes.
+pub fn parse_event_episode(episode: &EpisodeId) -> Option<Dot> {
     parse_dot(episode.as_str().strip_prefix(EVENT_PREFIX)?)
 }

@@ -7,7 +7,7 @@
 //!
 //! A random key starts at any generation, so generations are compared as serial numbers (RFC 1982).
 //! Another key of the family with the same or a higher generation is a *rival*. A store keeps the
-//! [`Marker`]s of rivals in [`RIVALS`]. That directory only grows, so it needs no lock.
+//! [`KeyAnnouncement`]s of rivals in [`RIVALS`]. That directory only grows, so it needs no lock.
 
 use std::ops::Range;
 use std::path::Path;
@@ -17,12 +17,12 @@ use crate::directory::replace_file;
 use crate::platform::{self, Visibility};
 use crate::writer::{Error, ErrorKind, Result};
 
-/// The subdirectory of a store with an empty file for each saved marker.
+/// The subdirectory of a store with an empty file for each saved announcement.
 const RIVALS: &str = "rivals";
 /// The position of the generation in an ordinary key.
 const GENERATION: Range<usize> = 12..16;
 /// A rival that is further ahead neither stops a store nor affects its rotations, so that one
-/// marker cannot use up the 100 rotations of a shared key.
+/// announcement cannot use up the 100 rotations of a shared key.
 const LEAD_MAX: i32 = 10;
 /// Why a store refuses a key that precedes its own.
 pub const STALE_KEY: &str = "this store already has a newer key of that cluster: run `invite` \
@@ -38,14 +38,14 @@ pub type KeyId = [u8; 8];
 #[derive(Clone, PartialEq, Eq)]
 pub struct FamilyKey {
     pub bytes: [u8; 32],
-    /// Derived from the family secret. Authenticates markers.
+    /// Derived from the family secret. Authenticates announcements.
     pub family: [u8; 32],
     pub generation: u32,
 }
 
 /// An authenticated announcement of a key, as seen from a key of the same family.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub struct Marker {
+pub struct KeyAnnouncement {
     /// By how many generations the announced key is ahead. Negative if it is behind.
     pub lead: i32,
     pub id: KeyId,
@@ -110,14 +110,14 @@ impl FamilyKey {
     }
 
     /// Returns the file name that announces this key.
-    pub fn marker_name(&self) -> String {
-        self.marker(self.generation, key_id(&self.bytes)).name
+    pub fn announcement_name(&self) -> String {
+        self.announcement(self.generation, key_id(&self.bytes)).name
     }
 
-    fn marker(&self, generation: u32, id: KeyId) -> Marker {
+    fn announcement(&self, generation: u32, id: KeyId) -> KeyAnnouncement {
         let fields = format!("{generation:08x}-{:016x}", u64::from_be_bytes(id));
         let tag = blake3::keyed_hash(&self.family, fields.as_bytes()).to_hex();
-        Marker {
+        KeyAnnouncement {
             lead: self.lead_of(generation),
             id,
             name: format!("gen-{fields}-{}", &tag[..32]),
@@ -125,38 +125,43 @@ impl FamilyKey {
     }
 
     /// Returns `None` unless a holder of a key of this family has made the file name.
-    pub fn parse_marker(&self, name: &str) -> Option<Marker> {
+    pub fn parse_announcement(&self, name: &str) -> Option<KeyAnnouncement> {
         let mut fields = name.strip_prefix("gen-")?.split('-');
         let generation = u32::from_str_radix(fields.next()?, 16).ok()?;
         let id = u64::from_str_radix(fields.next()?, 16).ok()?;
-        Some(self.marker(generation, id.to_be_bytes())).filter(|marker| marker.name == name)
+        Some(self.announcement(generation, id.to_be_bytes()))
+            .filter(|announcement| announcement.name == name)
     }
 
-    pub fn is_rival(&self, marker: &Marker) -> bool {
-        marker.lead >= 0 && marker.id != key_id(&self.bytes)
+    pub fn is_rival(&self, announcement: &KeyAnnouncement) -> bool {
+        announcement.lead >= 0 && announcement.id != key_id(&self.bytes)
     }
 
-    fn is_stopped_by(&self, marker: &Marker) -> bool {
-        self.is_rival(marker) && marker.lead <= LEAD_MAX
+    fn is_stopped_by(&self, announcement: &KeyAnnouncement) -> bool {
+        self.is_rival(announcement) && announcement.lead <= LEAD_MAX
     }
 
     /// Returns the highest rival of this key that the store in the directory `store` has saved.
-    pub fn saved_rival(&self, store: Option<&Path>) -> io::Result<Option<Marker>> {
+    pub fn saved_rival(&self, store: Option<&Path>) -> io::Result<Option<KeyAnnouncement>> {
         let names = match store.map(|store| file_names(&store.join(RIVALS))) {
             None => return Ok(None),
             Some(Err(error)) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Some(names) => names?,
         };
-        let markers = names.iter().filter_map(|name| self.parse_marker(name));
-        Ok(markers.filter(|marker| self.is_stopped_by(marker)).max())
+        let announcements = names
+            .iter()
+            .filter_map(|name| self.parse_announcement(name));
+        Ok(announcements
+            .filter(|announcement| self.is_stopped_by(announcement))
+            .max())
     }
 
-    /// Durably saves the two highest rivals among `markers`. If the store later takes one of these
-    /// keys, the other may still be a rival.
-    pub fn save_rivals(&self, store: &Path, markers: &[Marker]) -> io::Result<()> {
-        let mut rivals: Vec<_> = markers
+    /// Durably saves the two highest rivals among `announcements`. If the store later takes one of
+    /// these keys, the other may still be a rival.
+    pub fn save_rivals(&self, store: &Path, announcements: &[KeyAnnouncement]) -> io::Result<()> {
+        let mut rivals: Vec<_> = announcements
             .iter()
-            .filter(|marker| self.is_stopped_by(marker))
+            .filter(|announcement| self.is_stopped_by(announcement))
             .collect();
         rivals.sort();
 
@@ -178,7 +183,7 @@ pub fn key_id(cluster_key: &[u8; 32]) -> KeyId {
     *id.first_chunk().expect("32 bytes have an 8-byte prefix")
 }
 
-/// Lists the names in `directory` that are valid Unicode, as those of all markers are.
+/// Lists the names in `directory` that are valid Unicode, as those of all announcements are.
 pub fn file_names(directory: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(directory)? {

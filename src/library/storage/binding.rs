@@ -165,21 +165,21 @@ fn is_damaged(log: &Log, start: Position, end: Position) -> io::Result<bool> {
         return Ok(false);
     }
 
-    let mut ends_with_marker = false;
+    let mut ends_with_extent_record = false;
     let mut position = log.file_start(start.min(log.end().saturating_sub(1)));
     while position < end.min(log.end()) {
         let Some(record) = log.read_intact(position)? else {
             // A killed process leaves preallocated zeros after its last record.
             return Ok(!is_zeroed(log, position)?);
         };
-        ends_with_marker = record.is_marker();
+        ends_with_extent_record = record.is_extent_record();
         position = record.next;
     }
 
     // The range may belong to a newer log file that is not on disk. That file counts as lost unless
-    // the log ends with an end marker, in which case the log is an intact older copy.
+    // the log ends with an extent record, in which case the log is an intact older copy.
     let is_in_next_file = start == log.end() || (start > log.end() && log.is_file_full());
-    Ok(is_in_next_file && !ends_with_marker)
+    Ok(is_in_next_file && !ends_with_extent_record)
 }
 
 /// Whether the log has only zeros from `position` to its end.

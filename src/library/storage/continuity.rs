@@ -45,7 +45,7 @@ struct Summary {
     is_described: bool,
     /// A fork renames events, so that `after` is not exact.
     has_fork: bool,
-    last_marker: Option<RawRecord>,
+    last_extent_record: Option<RawRecord>,
 }
 
 impl Summary {
@@ -66,8 +66,8 @@ impl Summary {
 
     /// Returns `None` if the record cannot be decoded.
     fn apply(&mut self, raw: &RawRecord) -> Option<()> {
-        if raw.is_marker() {
-            self.last_marker = Some(raw.clone());
+        if raw.is_extent_record() {
+            self.last_extent_record = Some(raw.clone());
         } else if raw.is_start {
             // A space that is created later in the file has no events before it.
             let start: StartRecord = read(raw.body()).ok()?;
@@ -211,7 +211,8 @@ pub fn missing_tails(
         }
 
         known.extend(file.after);
-        is_self_contained |= file.last_marker.and_then(|raw| raw.log_start()) == Some(log.start());
+        is_self_contained |=
+            file.last_extent_record.and_then(|raw| raw.log_start()) == Some(log.start());
         if file.intact.end < range.end {
             let is_truncated =
                 range.start + length < range.end && log.after_damage(file.intact.end)? >= range.end;

@@ -81,7 +81,7 @@ pub struct Disk {
     pub rebuild: Option<Rebuild>,
     /// A checkpoint to build the Merkle trees from: see [`Disk::replace_checkpoint`].
     pub(super) checkpoint: Option<Arc<dyn Index>>,
-    /// Whether nothing was appended since the last end marker: see [`Disk::mark_end`].
+    /// Whether nothing was appended since the last extent record: see [`Disk::mark_end`].
     is_end_marked: bool,
     /// The size in bytes of the start records at the beginning of a log file.
     start_records_size: u64,
@@ -630,22 +630,22 @@ impl Disk {
         }
     }
 
-    /// Appends an end marker, which proves that all earlier records are durable. Call it before
-    /// closing the store. Without the marker, if the index is lost, damage in the last write is
-    /// indistinguishable from a torn write.
+    /// Appends an extent record, which proves that all earlier records are durable. Call it before
+    /// closing the store. Without the extent record, if the index is lost, damage in the last write
+    /// is indistinguishable from a torn write.
     pub fn mark_end(&mut self) -> io::Result<()> {
         if self.is_end_marked {
             self.record_start();
             return Ok(());
         }
-        self.commit_marker()
+        self.commit_extent_record()
     }
 
-    fn commit_marker(&mut self) -> io::Result<()> {
-        // Unless the index covers the marker, its loss looks like that of unknown writes.
+    fn commit_extent_record(&mut self) -> io::Result<()> {
+        // Unless the index covers the extent record, its loss looks like that of unknown writes.
         let is_indexed = self.is_index_complete().unwrap_or(false);
         self.append_start_records()?;
-        self.log.append_marker()?;
+        self.log.append_extent_record()?;
         if is_indexed {
             self.stage_position(self.log.end());
         }
@@ -659,7 +659,7 @@ impl Disk {
         let is_due = !self.log.is_start_recorded()
             && self.write_failure.is_none()
             && self.log.files().free().unwrap_or(0) > 0;
-        if is_due && let Err(error) = self.commit_marker() {
+        if is_due && let Err(error) = self.commit_extent_record() {
             tracing::debug!(%error, "cannot record the start of the log");
             self.write_failure = None;
         }
@@ -670,8 +670,8 @@ impl Disk {
         self.is_end_marked
     }
 
-    /// Forces the next [`Disk::mark_end`] to write a marker, even if nothing was appended since the
-    /// log was opened.
+    /// Forces the next [`Disk::mark_end`] to write an extent record, even if nothing was appended
+    /// since the log was opened.
     pub fn unmark_end(&mut self) {
         self.is_end_marked = false;
     }
@@ -892,7 +892,7 @@ impl Disk {
     }
 
     /// Whether the index covers the whole log, apart from the records that opening applies: start
-    /// records, drop records and end markers.
+    /// records, drop records and extent records.
     pub fn is_index_complete(&self) -> io::Result<bool> {
         let Some(mut position) = position(&*self.reader.index)? else {
             return Ok(self.spaces.is_empty());

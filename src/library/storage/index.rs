@@ -105,7 +105,7 @@ fn next_page_rows(rows: usize) -> usize {
 /// A scan callback. Takes the key and value of a row, and returns whether to continue.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<bool> + 'a;
 
-/// Visits the rows of `kind` in all spaces, without the blocks and their markers.
+/// Visits the rows of `kind` in all spaces, without the blocks and their guard rows.
 pub(super) fn scan_kind(index: &dyn Index, kind: Kind, visit: &mut Visit<'_>) -> io::Result<()> {
     let end = rows::key(kind, u16::MAX, &[]);
     index.scan(&[kind as u8], &rows::key(kind, 0, &[]), &mut |key, row| {
@@ -169,15 +169,15 @@ fn can_coalesce(batch: &Batch) -> bool {
     })
 }
 
-/// If a commit restores lost patterns, takes the deletions of their markers out of its batch, along
-/// with all rows after the patterns. The caller must apply them afterwards.
+/// If a commit restores lost patterns, takes the deletions of their loss records out of its batch,
+/// along with all rows after the patterns. The caller must apply them afterwards.
 ///
-/// In key order, a crash could delete a marker before the pattern is back. The repeated merge would
-/// then take the missing entries for removed.
+/// In key order, a crash could delete a loss record before the pattern is back. The repeated merge
+/// would then take the missing entries for removed.
 pub(super) fn split_off_restorations(batch: &mut Batch) -> Option<Batch> {
-    let markers = (Bound::Excluded(HAS_BLOCKS), Bound::Excluded(BLOCKS));
+    let loss_records = (Bound::Excluded(HAS_BLOCKS), Bound::Excluded(BLOCKS));
     let deletions = batch
-        .range::<[u8], _>(markers)
+        .range::<[u8], _>(loss_records)
         .filter(|(_, row)| row.is_none());
     let mut rest: Batch = deletions.map(|(key, _)| (key.clone(), None)).collect();
     if rest.is_empty() {

@@ -38,7 +38,7 @@ use self::files::Files;
 use super::sharing::copy_error;
 use crate::platform::is_bad_sector;
 
-/// The reserved space number of a marker, and of a drop record: see `drops.rs`.
+/// The reserved space number of an extent record, and of a drop record: see `drops.rs`.
 pub const END: u16 = u16::MAX;
 const HEADER: usize = 12;
 /// A write buffer of up to this many bytes is reused, which saves a page fault per 4 KiB written.
@@ -63,7 +63,7 @@ pub struct Log {
     files: Arc<dyn Files>,
     /// Where each file starts, including a first file that is missing.
     starts: BTreeSet<Position>,
-    /// The position that the next marker records.
+    /// The position that the next extent record records.
     needed_from: Position,
     is_start_recorded: bool,
     /// A position that the log had reached before it was opened.

@@ -1,7 +1,7 @@
-//! Stores [`Lost::intact`] after the index row or log record that holds the marker.
+//! Stores [`Lost::intact`] after the index row or log record that holds the loss record.
 //!
-//! Earlier versions ignore those bytes. When they rewrite the marker they drop the bound, and all
-//! events are in doubt again, which loses no data.
+//! Earlier versions ignore those bytes. When they rewrite the loss record they drop the bound, and
+//! all events are in doubt again, which loses no data.
 
 use std::io;
 
@@ -20,7 +20,7 @@ pub fn encode_with_bound(value: &impl Serialize, lost: &Lost) -> Vec<u8> {
     bytes
 }
 
-/// Completes a marker that was decoded from `bytes`.
+/// Completes a loss record that was decoded from `bytes`.
 pub fn read_bound(bytes: &[u8], lost: &mut Lost) -> io::Result<()> {
     if let Some((_, rest)) = split_value(bytes)
         && !rest.is_empty()

@@ -376,9 +376,9 @@ impl Storage for SpaceStorage {
 
         let mut lost = BTreeMap::new();
         disk.scan(&self.key(Kind::Lost, &[]), &mut |key, row| {
-            let mut marker = read(row).map_err(damaged)?;
-            read_bound(row, &mut marker)?;
-            lost.insert(digest_of(key)?, marker);
+            let mut loss = read(row).map_err(damaged)?;
+            read_bound(row, &mut loss)?;
+            lost.insert(digest_of(key)?, loss);
             Ok(true)
         })?;
 

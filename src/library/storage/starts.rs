@@ -36,7 +36,7 @@ pub fn read_start_records(log: &Log, start: Position) -> io::Result<StartRecords
         }
 
         found.size += raw.next - at;
-        if !raw.is_marker() {
+        if !raw.is_extent_record() {
             let record = read(raw.body()).map_err(damaged)?;
             found.spaces.insert(raw.space, record);
         }

@@ -14,7 +14,7 @@ use super::index::Index;
 use super::index::rows::{self, POSITION};
 use super::log::Log;
 
-/// The marker with which the log has moved its start to where it is now.
+/// The extent record with which the log has moved its start to where it is now.
 struct Release {
     position: Position,
     /// Where the log began before.
@@ -24,7 +24,7 @@ struct Release {
 }
 
 impl Release {
-    /// Returns `None` if the log is damaged before the marker, or if that marker only records an
+    /// Returns `None` if the log is damaged before the extent record, or if that record only has an
     /// unknown start, which an earlier version leaves behind.
     fn find(log: &Log) -> io::Result<Option<Self>> {
         let mut has_losses = false;
@@ -40,7 +40,7 @@ impl Release {
                     has_losses,
                 }));
             }
-            if raw.is_marker() {
+            if raw.is_extent_record() {
                 previous_start = raw.log_start();
             }
             has_losses |= matches!(raw.decode(), Ok(Record::Snapshot { lost: Some(_), .. }));

@@ -181,8 +181,11 @@ fn convert(folder: &Path) -> Result<()> {
     let store_dir = StoreDir::open(&new, false)?;
     let copy = new.join("rows");
     copy_files(&database_dir(folder)?, &copy)?;
-    let marker = new.join(PANICKED);
-    let rows = Rows::open(&copy, PanicGuard::new(move || drop(fs::write(&marker, ""))))?;
+    let panic_file = new.join(PANICKED);
+    let rows = Rows::open(
+        &copy,
+        PanicGuard::new(move || drop(fs::write(&panic_file, ""))),
+    )?;
 
     let mut identity = store_dir.identity();
     if let Some(replica) = rows.get(b"mreplica")?.and_then(|row| row.try_into().ok()) {

@@ -72,16 +72,18 @@ pub struct WriterThread {
 }
 
 impl WriterThread {
-    /// Shuts down cleanly: marks the end of the log, and writes the clean-shutdown marker and the
+    /// Shuts down cleanly: marks the end of the log, and writes the shutdown file and the
     /// checkpoint.
     pub fn shut_down(&self) {
         if let Err(error) = lock(&self.disk).mark_end() {
             tracing::warn!(%error, "cannot write the log's end marker");
         }
 
-        // If no replica was opened, the previous process's marker is still valid.
-        if (!self.replicas.is_empty() || self.files.read_shutdown_marker().is_none())
-            && let Err(error) = self.files.write_shutdown_marker(&self.shutdown_marker())
+        // If no replica was opened, the previous process's shutdown file is still valid.
+        if (!self.replicas.is_empty() || self.files.read_shutdown_file().is_none())
+            && let Err(error) = self
+                .files
+                .write_shutdown_file(&self.encode_shutdown_content())
         {
             tracing::debug!(%error, "cannot write the clean-shutdown marker; the next process will use new actors");
         }
@@ -94,9 +96,9 @@ impl WriterThread {
         }
     }
 
-    /// Encodes the clean-shutdown marker: the boot id and the last dot written in each space. It
-    /// lets the next process reuse the same actors.
-    pub fn shutdown_marker(&self) -> Vec<u8> {
+    /// Encodes the content of the shutdown file: the boot id and the last dot written in each
+    /// space. The content lets the next process reuse the same actors.
+    pub fn encode_shutdown_content(&self) -> Vec<u8> {
         let last = self
             .replicas
             .iter()
@@ -104,14 +106,13 @@ impl WriterThread {
         encode(&(boot_id(), last.collect::<Vec<(&SpaceName, Dot)>>()))
     }
 
-    /// Resumes the actors named in a clean-shutdown marker. Call this after the replicas are first
-    /// opened.
-    pub fn resume_actors(&mut self, marker: Option<Vec<u8>>) {
-        let marker: Option<(String, Vec<(SpaceName, Dot)>)> =
-            marker.and_then(|marker| read(&marker).ok());
-        // Restoring a disk snapshot also restores a valid but stale marker. That requires a reboot,
-        // so only trust a marker from this boot.
-        let last = marker
+    /// Resumes the actors named in a shutdown file. Call this after the replicas are first opened.
+    pub fn resume_actors(&mut self, shutdown_content: Option<Vec<u8>>) {
+        let shutdown_content: Option<(String, Vec<(SpaceName, Dot)>)> =
+            shutdown_content.and_then(|shutdown_content| read(&shutdown_content).ok());
+        // Restoring a disk snapshot also restores a valid but stale shutdown file. That requires a
+        // reboot, so only a file from this boot is trusted.
+        let last = shutdown_content
             .filter(|(last_boot, _)| *last_boot == boot_id())
             .map(|(_, last)| last);
         for (name, last) in last.into_iter().flatten() {

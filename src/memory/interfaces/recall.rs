@@ -45,7 +45,7 @@ use crate::support::store::DEFAULT_SPACE;
 use crate::sync::remotes::{Overdue, Remotes};
 use crate::sync::sharing::{SharedMemories, SharedMemory};
 
-/// Markers of a session whose client has discarded the output at its start.
+/// The flags of a session whose client has discarded the output at its start.
 const START_MISSED: &str = "start missed";
 const START_SHOWN: &str = "start shown";
 const FIRST_PROMPT: &str = "first prompt";
@@ -127,7 +127,7 @@ impl Hook {
         let session = Session::open(store_directory, id, false);
         let mut start = self.clone();
         start.input.prompt.clear();
-        (session.has_marker(START_MISSED) && !session.has_marker(START_SHOWN)).then_some(start)
+        (session.has_flag(START_MISSED) && !session.has_flag(START_SHOWN)).then_some(start)
     }
 
     /// Returns the JSON object that makes this hook's assistant add `text` to its context.
@@ -239,8 +239,7 @@ impl Hook {
             .zip(self.input.session_id.as_deref())
             .map(|(directory, id)| Session::open(directory, id, self.input.is_context_lost));
         if let Some(session) = &mut hook.session {
-            hook.follows_start =
-                session.has_marker(START_SHOWN) && session.insert_marker(FIRST_PROMPT);
+            hook.follows_start = session.has_flag(START_SHOWN) && session.set_flag(FIRST_PROMPT);
         }
         hook
     }
@@ -275,7 +274,7 @@ impl Hook {
             && load_installed_model().is_err()
             && session
                 .as_mut()
-                .is_none_or(|session| session.insert_marker(MODEL_WARNING))
+                .is_none_or(|session| session.set_flag(MODEL_WARNING))
         {
             output.push_model_warning();
         }
@@ -284,7 +283,7 @@ impl Hook {
         if self.input.discards_output() {
             session
                 .as_mut()
-                .map(|session| session.insert_marker(START_MISSED));
+                .map(|session| session.set_flag(START_MISSED));
         } else {
             shared.sort_by_key(|memory| (!memory.is_bound, memory.name.clone()));
             if output.has_prompt() {
@@ -293,9 +292,9 @@ impl Hook {
             left_out = budget::fill(&mut output, &personal, &shared, session.as_mut());
             if let Some(session) = session
                 .as_mut()
-                .filter(|session| session.has_marker(START_MISSED))
+                .filter(|session| session.has_flag(START_MISSED))
             {
-                session.insert_marker(START_SHOWN);
+                session.set_flag(START_SHOWN);
             }
         }
 

@@ -100,7 +100,7 @@ fn parents(body: &str, start: usize) -> Vec<&str> {
             continue;
         }
 
-        // The children of the first line are not indented, because its own marker was removed.
+        // The children of the first line are not indented, because its own list marker was removed.
         let is_label = ends_with_colon(content)
             || ["// ", "# ", "**"]
                 .iter()
@@ -135,7 +135,7 @@ fn is_item(line: &str) -> bool {
     let rest = line.trim_start_matches(|letter: char| letter.is_ascii_digit());
     ["- ", "* ", "+ ", ". ", ") "]
         .iter()
-        .any(|marker| rest.starts_with(marker))
+        .any(|list_marker| rest.starts_with(list_marker))
 }
 
 pub fn ends_with_colon(line: &str) -> bool {

@@ -129,7 +129,7 @@ fn share_through(daemon: &str, base: impl Fn(&Path) -> String, refusal: &str) {
             first.run(&format!("consilience join {ticket} --as {name} --yes"));
         }
         Repository::create(&server.home, name);
-        first.run(&format!("consilience remember private-marker of {name}"));
+        first.run(&format!("consilience remember private-canary of {name}"));
         first.run(&format!("consilience remote add {base}/{name}.git --yes"));
         second.run(&format!(
             "consilience join {} --yes",
@@ -143,10 +143,10 @@ fn share_through(daemon: &str, base: impl Fn(&Path) -> String, refusal: &str) {
         ));
     }
     anna.shop("remember --about Checkout Retries payments twice");
-    carl_2.shop("remember --about Door Opens with erased-marker");
+    carl_2.shop("remember --about Door Opens with erased-canary");
     sync_in_turn(&machines);
     let old_key = anna.team_key();
-    assert!(team.plaintext(&[old_key]).contains("erased-marker"));
+    assert!(team.plaintext(&[old_key]).contains("erased-canary"));
 
     bob.shop("correct 'payments twice' 'Retries payments thrice' --yes");
     anna_2.shop("correct 'payments twice' 'Never retries payments' --yes");
@@ -168,7 +168,7 @@ fn share_through(daemon: &str, base: impl Fn(&Path) -> String, refusal: &str) {
             .iter()
             .all(|kept| text.contains(kept))
     );
-    assert!(!text.contains("erased-marker") && !text.contains("private-marker"));
+    assert!(!text.contains("erased-canary") && !text.contains("private-canary"));
 
     // In a terminal, git would now ask for a password, and ssh whether to trust the host.
     let output =

@@ -183,7 +183,7 @@ fn a_team_converges_after_writes_corrections_partitions_and_a_removal() {
     assert!(!graph.contains("after the removal"), "{graph}");
 }
 
-/// A random history, and the markers that must stay hidden.
+/// A random history, and the canaries that must stay hidden.
 struct History {
     // Dropped before the directories that they use.
     machines: Vec<Machine>,
@@ -192,9 +192,9 @@ struct History {
     folders: TempDir,
     random: Random,
     count: usize,
-    /// The markers of the private facts of each person.
+    /// The canaries of the private facts of each person.
     private: [Vec<String>; 3],
-    /// The markers of shared facts that were written by a node with the new key.
+    /// The canaries of shared facts that were written by a node with the new key.
     after_removal: Vec<String>,
 }
 
@@ -225,30 +225,30 @@ impl History {
         }
     }
 
-    fn marker(&mut self) -> String {
+    fn canary(&mut self) -> String {
         self.count += 1;
         let hash = blake3::hash(&self.count.to_le_bytes());
         format!("m{}", &hash.to_hex()[..20])
     }
 
-    fn private_marker(&mut self, number: usize) -> String {
-        let marker = self.marker();
-        self.private[number / 2].push(marker.clone());
-        marker
+    fn private_canary(&mut self, number: usize) -> String {
+        let canary = self.canary();
+        self.private[number / 2].push(canary.clone());
+        canary
     }
 
-    fn shared_marker(&mut self, number: usize) -> String {
-        let marker = self.marker();
+    fn shared_canary(&mut self, number: usize) -> String {
+        let canary = self.canary();
         if self.machines[number].has_new_key() {
-            self.after_removal.push(marker.clone());
+            self.after_removal.push(canary.clone());
         }
-        marker
+        canary
     }
 
     fn step(&mut self) {
         let number = self.random.below(self.machines.len());
-        let secret = self.private_marker(number);
-        let public = self.shared_marker(number);
+        let secret = self.private_canary(number);
+        let public = self.shared_canary(number);
         let machine = &self.machines[number];
         machine.consilience(&format!("remember --about Shop fact {secret}"));
 
@@ -290,7 +290,7 @@ impl History {
         }
     }
 
-    /// Asserts that a person has none of the markers that are not meant for them.
+    /// Asserts that a person has none of the canaries that are not meant for them.
     fn assert_nothing_leaked(&self, machine: &Machine, store: &str, person: usize) {
         // Take whatever the keys of this machine can decrypt in any folder.
         for owner in 0..PEOPLE.len() {
@@ -304,12 +304,12 @@ impl History {
             .iter()
             .enumerate()
             .filter(|(owner, _)| *owner != person);
-        let mut hidden: Vec<&String> = others.flat_map(|(_, markers)| markers).collect();
+        let mut hidden: Vec<&String> = others.flat_map(|(_, canaries)| canaries).collect();
         if person == CAROL {
             hidden.extend(&self.after_removal);
         }
-        for marker in hidden {
-            assert!(!text.contains(marker), "{} has {marker}", PEOPLE[person]);
+        for canary in hidden {
+            assert!(!text.contains(canary), "{} has {canary}", PEOPLE[person]);
         }
     }
 }
@@ -327,8 +327,8 @@ fn run_history(seed: u64) {
     };
     for number in 0..history.machines.len() {
         history.serve(number, "");
-        let marker = history.private_marker(number);
-        history.machines[number].consilience(&format!("remember fact {marker}"));
+        let canary = history.private_canary(number);
+        history.machines[number].consilience(&format!("remember fact {canary}"));
     }
     let old_ticket = share(&history.machines);
     history.link_folders();
@@ -347,7 +347,7 @@ fn run_history(seed: u64) {
     history.machines[other].consilience(&format!("join {old_ticket}"));
     history.steps(STEPS / 4);
 
-    let last = history.shared_marker(remover);
+    let last = history.shared_canary(remover);
     history.machines[remover].consilience(&format!("--memory team remember fact {last}"));
     for machine in &history.machines {
         history.networks.set_links(&machine.host, "up");
@@ -362,11 +362,11 @@ fn run_history(seed: u64) {
         history.assert_nothing_leaked(machine, "memories", number / 2);
     }
 
-    // The search for markers finds those that are meant to be there.
+    // The search for canaries finds those that are meant to be there.
     assert!(history.after_removal.contains(&last));
     let text = history.machines[1].readable_text("memories");
-    for marker in history.after_removal.iter().chain(&history.private[0][..2]) {
-        assert!(text.contains(marker), "anna is missing {marker}");
+    for canary in history.after_removal.iter().chain(&history.private[0][..2]) {
+        assert!(text.contains(canary), "anna is missing {canary}");
     }
 }
 

@@ -26,14 +26,14 @@ fn a_personal_remote_lists_its_upload_and_needs_confirmation() {
 fn a_remote_of_a_shared_memory_carries_nothing_else() {
     let world = World::new();
     let [anna] = world.team(["anna"]);
-    anna.ok("remember private-marker");
-    anna.ok("--memory shop remember team-marker");
+    anna.ok("remember private-canary");
+    anna.ok("--memory shop remember team-canary");
     anna.ok("sync");
 
     let text = world
         .repository
         .plaintext(&[cluster_key(&anna.shared_store())]);
-    assert!(text.contains("team-marker") && !text.contains("private-marker"));
+    assert!(text.contains("team-canary") && !text.contains("private-canary"));
 }
 
 #[test]

@@ -100,15 +100,15 @@ fn a_repository_can_use_sha256() {
 fn erased_text_leaves_the_caches_even_if_the_server_is_gone() {
     let world = World::new();
     let laptop = world.laptop();
-    laptop.ok("observe door --text first-marker");
-    laptop.ok("observe safe --text second-marker");
+    laptop.ok("observe door --text first-canary");
+    laptop.ok("observe safe --text second-canary");
     let desktop = world.paired_with(&laptop, "desktop");
 
     laptop.ok("erase door");
     for machine in [&laptop, &desktop] {
         machine.ok("sync");
         let cache = Repository(machine.link().join("git")).plaintext_with_garbage(&[laptop.key()]);
-        assert!(cache.contains("second-marker") && !cache.contains("first-marker"));
+        assert!(cache.contains("second-canary") && !cache.contains("first-canary"));
     }
 
     fs::remove_dir_all(&world.repository.0).unwrap();
@@ -117,12 +117,12 @@ fn erased_text_leaves_the_caches_even_if_the_server_is_gone() {
     assert!(!desktop.link().join("git").exists());
     for file in fs::read_dir(desktop.link().join("personal")).unwrap() {
         let bytes = fs::read(file.unwrap().path()).unwrap();
-        // The marker of a key is empty.
+        // The announcement of a key is empty.
         if bytes.is_empty() {
             continue;
         }
         let content = decrypt(&bytes, &laptop.key()).unwrap();
-        assert!(!String::from_utf8_lossy(&content).contains("second-marker"));
+        assert!(!String::from_utf8_lossy(&content).contains("second-canary"));
     }
 }
 

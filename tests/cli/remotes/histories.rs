@@ -47,7 +47,7 @@ struct History {
 impl History {
     fn write(&mut self, member: usize) {
         let id = format!("p{:04}", self.kept.len() + self.erased.len());
-        self.members[member].ok(&format!("--memory shop observe {id} --text marker-{id}"));
+        self.members[member].ok(&format!("--memory shop observe {id} --text canary-{id}"));
         self.kept.insert(id);
     }
 
@@ -158,7 +158,7 @@ fn run_history(seed: u64) {
         erased: BTreeSet::new(),
     };
     for machine in &history.members {
-        machine.ok("remember private-marker");
+        machine.ok("remember private-canary");
     }
     let old_key = cluster_key(&history.members[0].shared_store());
     history.perform(Step::Backup, 0);
@@ -190,9 +190,9 @@ fn run_history(seed: u64) {
     let remote = world
         .repository
         .plaintext(&[old_key, cluster_key(&members[0].shared_store())]);
-    assert!(!remote.contains("private-marker"));
+    assert!(!remote.contains("private-canary"));
     for id in kept.union(&erased) {
-        let found = [&dump, &remote].map(|text| text.contains(&format!("marker-{id}")));
+        let found = [&dump, &remote].map(|text| text.contains(&format!("canary-{id}")));
         assert_eq!(found, [kept.contains(id); 2], "{id}");
     }
 }

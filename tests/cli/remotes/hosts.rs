@@ -149,7 +149,7 @@ fn without_force_pushes_writes_are_sent_until_something_is_erased() {
     let repository = &world.repository;
     repository.git("config receive.denyNonFastForwards true");
     let laptop = world.machine("laptop");
-    laptop.ok("observe door --text erased-marker");
+    laptop.ok("observe door --text erased-canary");
     laptop.ok(&format!("remote add {URL} --branch --yes"));
     // A long message makes the history larger than the files.
     shell(
@@ -174,7 +174,7 @@ fn without_force_pushes_writes_are_sent_until_something_is_erased() {
     repository.git("config receive.denyNonFastForwards false");
     laptop.ok("sync");
     let text = repository.plaintext(&[laptop.key()]);
-    assert!(text.contains("juice") && !text.contains("erased-marker"));
+    assert!(text.contains("juice") && !text.contains("erased-canary"));
 }
 
 /// Git ignores these settings before 2.54.

@@ -1,5 +1,6 @@
 //! Seeded histories of key rotations on real stores, with stale tickets, lost machines that keep
-//! rotating, restored backups, late and forged markers, and an unrelated cluster in the folder.
+//! rotating, restored backups, late and forged announcements, and an unrelated cluster in the
+//! folder.
 //!
 //! 1. No machine writes under a key that it could see was replaced.
 //! 2. Once syncing settles, the machines that are in sync with a remote have the same patterns.
@@ -360,7 +361,7 @@ impl History {
         );
     }
 
-    /// Leaves a marker for the next generation, without knowing a key.
+    /// Leaves an announcement for the next generation, without knowing a key.
     fn forge(&mut self, index: usize) {
         let generation = self.nodes[index].key().generation.wrapping_add(1);
         let name = match self.random.below(3) {

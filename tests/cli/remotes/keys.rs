@@ -143,7 +143,7 @@ fn an_erasure_deletes_the_files_from_before_a_rotation_by_an_earlier_version() {
     let world = World::new();
     let laptop = world.laptop();
     let [desktop, lost] = ["desktop", "lost"].map(|name| world.paired_with(&laptop, name));
-    lost.ok("observe door --text erased-marker");
+    lost.ok("observe door --text erased-canary");
     lost.ok("sync");
     desktop.ok("sync");
     for (machine, suffix) in [(&laptop, ""), (&desktop, " adopted")] {
@@ -152,10 +152,10 @@ fn an_erasure_deletes_the_files_from_before_a_rotation_by_an_earlier_version() {
     }
 
     let text = || world.repository.plaintext(&[lost.key(), laptop.key()]);
-    assert!(text().contains("erased-marker"));
+    assert!(text().contains("erased-canary"));
     desktop.ok("erase door");
     desktop.ok("sync");
-    assert!(!text().contains("erased-marker"));
+    assert!(!text().contains("erased-canary"));
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn without_force_pushes_a_rotation_sends_only_its_markers() {
     let world = World::new();
     let repository = &world.repository;
     let laptop = world.machine("laptop");
-    laptop.ok("observe door --text erased-marker");
+    laptop.ok("observe door --text erased-canary");
     laptop.ok(&format!("remote add {URL} --branch --yes"));
     let desktop = world.paired_with(&laptop, "desktop");
     repository.git("config receive.denyNonFastForwards true");
@@ -199,7 +199,7 @@ fn without_force_pushes_a_rotation_sends_only_its_markers() {
     repository.git("config receive.denyNonFastForwards false");
     laptop.ok("sync");
     let text = repository.plaintext(&[desktop.key(), laptop.key()]);
-    assert!(!text.contains("erased-marker"));
+    assert!(!text.contains("erased-canary"));
 }
 
 #[test]

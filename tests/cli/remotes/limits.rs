@@ -96,10 +96,10 @@ fn every_channel_follows_the_table_in_the_manual() {
             store.cluster().connect(config).unwrap();
         }
 
-        let marker = |space: &str| format!("{}-with-{running}", space.trim_start_matches('.'));
+        let canary = |space: &str| format!("{}-with-{running}", space.trim_start_matches('.'));
         for space in ROWS.iter().flat_map(|(_, spaces)| *spaces) {
             if *space != "dropped" {
-                laptop.ok(&format!("--space {space} cite {} chat", marker(space)));
+                laptop.ok(&format!("--space {space} cite {} chat", canary(space)));
             }
         }
         laptop.ok(&format!("sync {}", peer.address()));
@@ -115,7 +115,7 @@ fn every_channel_follows_the_table_in_the_manual() {
             for space in spaces {
                 let is_free = *space == "unnamed" && program.is_none();
                 let expected = documented(if is_free { ROWS[0].0 } else { row });
-                let sent = dumps.iter().map(|dump| dump.contains(&marker(space)));
+                let sent = dumps.iter().map(|dump| dump.contains(&canary(space)));
                 assert_eq!(
                     sent.collect::<Vec<_>>(),
                     expected,
@@ -190,8 +190,8 @@ fn kept_limits_cover_the_folder_and_the_shared_memories_of_a_server() {
     .kill();
     assert!(laptop.ok("status").contains("serve --keep-limits"));
 
-    laptop.ok("--space diary cite private-marker chat");
-    laptop.ok("--space team cite public-marker chat");
+    laptop.ok("--space diary cite private-canary chat");
+    laptop.ok("--space team cite public-canary chat");
     let server = limit(&laptop, "team");
     until("the lifted limit is named", || {
         let log = fs::read_to_string(laptop.store.with_extension("log")).unwrap();
@@ -208,7 +208,7 @@ fn kept_limits_cover_the_folder_and_the_shared_memories_of_a_server() {
         laptop.store.join("last-exchange").exists()
     });
     let dump = download(&laptop, &unsaved);
-    assert!(dump.contains("public-marker") && !dump.contains("private-marker"));
+    assert!(dump.contains("public-canary") && !dump.contains("private-canary"));
 }
 
 #[test]

@@ -79,10 +79,10 @@ fn an_older_binding_sends_nothing_to_the_team() {
     anna.ok(&format!("share shop --unbind {}", project.display()));
 
     write(&anna, "shared/bindings.json", &older);
-    let mut remember = anna.command("remember --about Shop private-marker");
+    let mut remember = anna.command("remember --about Shop private-canary");
     let output = remember.current_dir(&project).output().unwrap();
     assert!(!output.status.success(), "{output:?}");
-    assert!(!anna.ok("--memory shop dump").contains("private-marker"));
+    assert!(!anna.ok("--memory shop dump").contains("private-canary"));
     anna.says(1, "verify", "bindings.json does not match");
 }
 

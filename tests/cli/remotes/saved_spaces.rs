@@ -61,8 +61,8 @@ fn the_choice_limits_remotes_but_not_the_list_of_memories() {
     laptop.ok("--memory shop cite cart chat");
 
     let desktop = world.machine("desktop");
-    desktop.ok("--space diary cite private-marker chat");
-    desktop.ok("--space work cite public-marker chat");
+    desktop.ok("--space diary cite private-canary chat");
+    desktop.ok("--space work cite public-canary chat");
     desktop.join(&format!("{} --replicate work", laptop.ticket("invite")));
     desktop.ok("--memory shop get cart");
     desktop.ticket("share garden");
@@ -70,13 +70,13 @@ fn the_choice_limits_remotes_but_not_the_list_of_memories() {
 
     laptop.ok("sync");
     let dump = laptop.ok("dump --all");
-    assert!(dump.contains("public-marker") && !dump.contains("private-marker"));
+    assert!(dump.contains("public-canary") && !dump.contains("private-canary"));
     assert!(laptop.ok("status").contains("garden"));
 
     desktop.ok("placement add diary");
     desktop.ok("sync");
     laptop.ok("sync");
-    laptop.ok("--space diary get private-marker");
+    laptop.ok("--space diary get private-canary");
 }
 
 #[test]
@@ -85,11 +85,11 @@ fn remotes_leave_out_paused_spaces_and_follow_the_options_of_a_running_node() {
     let world = World::new();
     let laptop = world.machine("laptop");
     for space in ["work", "diary", "drafts"] {
-        laptop.ok(&format!("--space {space} cite {space}-marker chat"));
+        laptop.ok(&format!("--space {space} cite {space}-canary chat"));
     }
     let pushed = || {
         let text = world.repository.plaintext(&[laptop.key()]);
-        ["work", "diary", "drafts"].map(|space| text.contains(&format!("{space}-marker")))
+        ["work", "diary", "drafts"].map(|space| text.contains(&format!("{space}-canary")))
     };
 
     let mut serve = laptop.command("");
@@ -153,10 +153,10 @@ fn neither_erase_nor_exchange_widens_the_choice() {
     let desktop = world.machine("desktop");
     let _served = Served::start(&desktop.store, &[]);
     let laptop = world.machine("laptop");
-    laptop.ok("--space diary cite private-marker chat");
+    laptop.ok("--space diary cite private-canary chat");
     laptop.ok("--space diary cite mistake chat");
     laptop.join(&format!("{} --replicate work", desktop.ok("invite")));
-    laptop.ok("--space work cite public-marker chat");
+    laptop.ok("--space work cite public-canary chat");
 
     laptop
         .command("--space diary erase mistake --timeout 3")
@@ -168,7 +168,7 @@ fn neither_erase_nor_exchange_widens_the_choice() {
         machine.ok(&format!("exchange {}", folder.path().display()));
     }
     let dump = desktop.ok("dump --all");
-    assert!(dump.contains("public-marker") && !dump.contains("private-marker"));
+    assert!(dump.contains("public-canary") && !dump.contains("private-canary"));
 }
 
 #[test]

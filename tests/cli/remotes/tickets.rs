@@ -156,7 +156,7 @@ fn the_files_of_a_removed_member_stay_for_a_week_or_until_an_erasure() {
         let world = World::new();
         let [anna, bob] = world.team(["anna", "bob"]);
         let old_key = cluster_key(&anna.shared_store());
-        bob.ok("--memory shop observe door --text secret-marker");
+        bob.ok("--memory shop observe door --text secret-canary");
         bob.ok("sync");
 
         anna.says(
@@ -195,6 +195,6 @@ fn the_files_of_a_removed_member_stay_for_a_week_or_until_an_erasure() {
         let text = world
             .repository
             .plaintext(&[cluster_key(&anna.shared_store())]);
-        assert_eq!(text.contains("secret-marker"), !erases);
+        assert_eq!(text.contains("secret-canary"), !erases);
     }
 }

@@ -79,7 +79,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(folder)
         .unwrap()
         .map(|file| file.unwrap().path());
-    // Markers have no extension.
+    // Key announcements have no extension.
     let mut files: Vec<PathBuf> = files.filter(|file| file.extension().is_some()).collect();
     files.sort();
     files

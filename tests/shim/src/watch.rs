@@ -10,7 +10,7 @@ use crate::real::{self, libc};
 
 /// Descriptors beyond this cannot be watched; the default limit of a process is 1,024.
 const DESCRIPTORS_MAX: usize = 4_096;
-/// The sentinel handle of the acknowledgement file.
+/// The reserved handle of the acknowledgement file.
 const ACKS: u32 = u32::MAX;
 /// Set in a handle whose file was opened for appending.
 pub const APPENDS: u32 = 1 << 30;

@@ -1,4 +1,4 @@
-//! Searches files for markers, and checks the guarantees of an erasure.
+//! Searches files for canaries, and checks the guarantees of an erasure.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,26 +10,27 @@ use consilience_crdt::replica::{Record, Storage};
 use serde::Serialize;
 
 use super::node::Node;
-use super::{HOUR_SECS, History, Marker, PATTERNS, Result, SPACES, member_list, space};
+use super::{Canary, HOUR_SECS, History, PATTERNS, Result, SPACES, member_list, space};
 use crate::cluster::pattern;
 use crate::disk::Disk;
 use crate::folder::Content;
 
-/// The start of a marker, which is followed by four digits. Long enough not to occur by chance.
+/// The start of a canary, which is followed by four digits. The prefix is long enough not to occur
+/// by chance. It is hashed with the events, so another text could change what a seed tests.
 const PREFIX: &str = "marker:";
 /// The rounds of syncing after which all nodes must be done.
 const ROUNDS: usize = 6;
 
-pub fn format_marker(marker: Marker) -> String {
-    format!("{PREFIX}{marker:04}")
+pub fn format_canary(canary: Canary) -> String {
+    format!("{PREFIX}{canary:04}")
 }
 
-/// Returns the markers in the encoding of a value.
-pub fn markers_in(value: &impl Serialize) -> BTreeSet<Marker> {
-    markers_in_bytes(&encode(value))
+/// Returns the canaries in the encoding of a value.
+pub fn canaries_in(value: &impl Serialize) -> BTreeSet<Canary> {
+    canaries_in_bytes(&encode(value))
 }
 
-fn markers_in_bytes(bytes: &[u8]) -> BTreeSet<Marker> {
+fn canaries_in_bytes(bytes: &[u8]) -> BTreeSet<Canary> {
     let parse = |window: &[u8]| {
         let digits = window.strip_prefix(PREFIX.as_bytes())?;
         str::from_utf8(digits).ok()?.parse().ok()
@@ -37,30 +38,30 @@ fn markers_in_bytes(bytes: &[u8]) -> BTreeSet<Marker> {
     bytes.windows(PREFIX.len() + 4).filter_map(parse).collect()
 }
 
-/// Returns the markers in a log. Staged states never reach the index unless they are merged, so
+/// Returns the canaries in a log. Staged states never reach the index unless they are merged, so
 /// `with_staged` is false for what derived files can have.
-pub fn markers_in_log(disk: &Disk, with_staged: bool) -> io::Result<BTreeSet<Marker>> {
-    let mut markers = BTreeSet::new();
+pub fn canaries_in_log(disk: &Disk, with_staged: bool) -> io::Result<BTreeSet<Canary>> {
+    let mut canaries = BTreeSet::new();
     for position in disk.log_start()..disk.log_end() {
         let (record, _) = disk.read(position)?;
         if with_staged || !matches!(*record, Record::Fetched(_) | Record::Contents(..)) {
-            markers.extend(markers_in(&*record));
+            canaries.extend(canaries_in(&*record));
         }
     }
-    Ok(markers)
+    Ok(canaries)
 }
 
-fn markers_in_files(node: &Node) -> io::Result<BTreeSet<Marker>> {
-    let mut markers = node.derived.clone();
+fn canaries_in_files(node: &Node) -> io::Result<BTreeSet<Canary>> {
+    let mut canaries = node.derived.clone();
     let replicas = node.replicas.iter().filter(|(space, _)| !space.is_local());
     let dropped = node.dropped.iter().map(|(_, disk)| disk);
     for disk in replicas
         .map(|(_, replica)| replica.storage())
         .chain(dropped)
     {
-        markers.extend(markers_in_log(disk, true)?);
+        canaries.extend(canaries_in_log(disk, true)?);
     }
-    Ok(markers)
+    Ok(canaries)
 }
 
 impl History {
@@ -73,14 +74,14 @@ impl History {
             .map(|request| request.id)
             .collect();
 
-        let markers = markers_in_files(node)?;
+        let canaries = canaries_in_files(node)?;
         for expected in self.erasures.iter().filter(|e| known.contains(&e.id)) {
             let is_applied = match node.replicas.get(&expected.space) {
                 Some(replica) => replica.has_events(&expected.events)?,
                 None => true,
             };
-            if is_applied && let Some(marker) = expected.markers.intersection(&markers).next() {
-                return Err(format!("node {number} has the erased marker {marker}").into());
+            if is_applied && let Some(canary) = expected.canaries.intersection(&canaries).next() {
+                return Err(format!("node {number} has the erased canary {canary}").into());
             }
         }
         Ok(())
@@ -144,25 +145,25 @@ impl History {
     /// Checks that every erasure has reached every node, and that nothing else is gone.
     fn check_converged(&mut self) -> Result<()> {
         for (number, node) in self.nodes.iter().enumerate() {
-            let markers = markers_in_files(node)?;
+            let canaries = canaries_in_files(node)?;
             for (space, replica) in node.replicas.iter().filter(|(space, _)| !space.is_local()) {
                 if replica.root()? != self.nodes[0].replicas[space].root()? {
                     return Err(format!("node {number} did not converge in {space}").into());
                 }
 
                 let erasures = self.erasures.iter().filter(|e| e.space == *space);
-                let mut erased = erasures.flat_map(|expected| &expected.markers);
-                if let Some(marker) = erased.find(|marker| markers.contains(marker)) {
-                    return Err(format!("node {number} never erases marker {marker}").into());
+                let mut erased = erasures.flat_map(|expected| &expected.canaries);
+                if let Some(canary) = erased.find(|canary| canaries.contains(canary)) {
+                    return Err(format!("node {number} never erases canary {canary}").into());
                 }
 
                 let mut live = BTreeSet::new();
                 for key in replica.keys() {
-                    live.extend(markers_in(&replica.state(&key)?));
+                    live.extend(canaries_in(&replica.state(&key)?));
                 }
-                for (marker, written_to) in &self.surviving {
-                    if written_to == space && !live.contains(marker) {
-                        return Err(format!("node {number} has lost marker {marker}").into());
+                for (canary, written_to) in &self.surviving {
+                    if written_to == space && !live.contains(canary) {
+                        return Err(format!("node {number} has lost canary {canary}").into());
                     }
                 }
             }
@@ -247,17 +248,17 @@ impl History {
     }
 
     fn check_folder(&self) -> Result<()> {
-        let mut markers = BTreeSet::new();
+        let mut canaries = BTreeSet::new();
         for file in &self.folder {
             match &*file.shared.file {
-                Content::Changes(batches) => markers.extend(markers_in_bytes(&batches.concat())),
-                Content::Dump(dump) => markers.extend(markers_in(&dump.states)),
+                Content::Changes(batches) => canaries.extend(canaries_in_bytes(&batches.concat())),
+                Content::Dump(dump) => canaries.extend(canaries_in(&dump.states)),
             }
         }
 
-        let mut erased = self.erasures.iter().flat_map(|expected| &expected.markers);
-        match erased.find(|marker| markers.contains(marker)) {
-            Some(marker) => Err(format!("the folder has the erased marker {marker}").into()),
+        let mut erased = self.erasures.iter().flat_map(|expected| &expected.canaries);
+        match erased.find(|canary| canaries.contains(canary)) {
+            Some(canary) => Err(format!("the folder has the erased canary {canary}").into()),
             None => Ok(()),
         }
     }

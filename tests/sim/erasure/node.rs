@@ -6,8 +6,8 @@ use consilience::erasure::{self, ALL_PATTERNS, Cleanup, Erasure, ErasureIo, Revi
 use consilience_crdt::model::{Change, Key, PatternId, ReplicaId, SpaceName};
 use consilience_crdt::replica::{self, AnyReplica, Error, Replica, Storage};
 
-use super::checks::markers_in_log;
-use super::{Marker, member_list};
+use super::checks::canaries_in_log;
+use super::{Canary, member_list};
 use crate::Random;
 use crate::disk::{Disk, Keep, Medium};
 
@@ -19,10 +19,10 @@ pub struct Node {
     pub replicas: BTreeMap<SpaceName, Replica<Disk>>,
     /// The logs of dropped replicas, until the next rewrite.
     pub dropped: Vec<(SpaceName, Disk)>,
-    /// The markers that derived files still have, although compaction has deleted their records.
-    pub derived: BTreeSet<Marker>,
-    /// The markers that this node has removed from its current replicas, in order.
-    pub removed: Vec<(SpaceName, PatternId, Marker)>,
+    /// The canaries that derived files still have, although compaction has deleted their records.
+    pub derived: BTreeSet<Canary>,
+    /// The canaries that this node has removed from its current replicas, in order.
+    pub removed: Vec<(SpaceName, PatternId, Canary)>,
     pub key: usize,
     pub former_keys: BTreeSet<usize>,
     pub is_offline: bool,
@@ -132,7 +132,7 @@ impl Node {
             return Ok(());
         };
         self.derived
-            .extend(markers_in_log(replica.storage(), false)?);
+            .extend(canaries_in_log(replica.storage(), false)?);
         replica.truncate(replica.storage().log_end())
     }
 

@@ -83,7 +83,7 @@ pub(super) struct CatchUpClient {
     logged_removals: BTreeMap<Key, Vec<Event>>,
     /// Whether the peer has sent entries that this replica has removed.
     has_sent_removed: bool,
-    /// Those entries, if this replica has the marker of a damaged log.
+    /// The removed entries that the peer has sent, if this replica has the damage flag.
     missed_removals: MissedRemovals,
     /// Actors whose history differs at the peer.
     forks: Vec<Actor>,
@@ -602,14 +602,14 @@ impl CatchUpClient {
         let mut answers = self.result.patterns.values();
         let has_lost_patterns = answers.any(|theirs| matches!(theirs, Theirs::Lost));
         match self.result.patterns.get(&DAMAGED_LOG) {
-            // Once this replica has the marker, the peer takes its removals for losses. The peer
-            // has to pull them first.
+            // Once this replica has the damage flag, the peer takes its removals for losses. The
+            // peer has to pull them first.
             Some(Theirs::Lost) if self.has_sent_removed && !replica.has_damaged_log() => {
                 return Ok(Next::Done(Outcome::Busy));
             }
-            // A peer that is behind may restore what has been removed since. The marker stays, so
-            // that this does not spread, and so that a peer with all events corrects it.
-            // A peer that has lost a pattern cannot tell what this replica is missing of it.
+            // A peer that is behind may restore what has been removed since. The damage flag stays,
+            // so that this does not spread, and so that a peer with all events corrects it. A peer
+            // that has lost a pattern cannot tell what this replica is missing of it.
             Some(Theirs::Nothing) if !peer_has_all || has_lost_patterns => {
                 self.result.patterns.remove(&DAMAGED_LOG);
             }

@@ -365,8 +365,7 @@ impl Server {
         if !listings.is_sorted_by(|a, b| a.node < b.node && !a.node.is_prefix_of(&b.node)) {
             return Err(Error::Unexpected("a request for overlapping nodes"));
         }
-        // The damaged-log marker is irrelevant to a client that has every event that may be lost
-        // here.
+        // The damage flag is irrelevant to a client that has every event that may be lost here.
         let lost = replica.lost.get(&DAMAGED_LOG);
         let client_covers_loss = lost.is_some_and(|lost| lost.is_covered_by(&self.client));
 
@@ -465,9 +464,9 @@ impl Server {
             }
         }
 
-        let marker = replica.lost.get(&DAMAGED_LOG);
-        let has_lost_records = matches!(marker, Some(lost) if lost.concerns(&self.client));
-        self.doubtful = marker.and_then(Lost::bounded_doubt);
+        let damage_flag = replica.lost.get(&DAMAGED_LOG);
+        let has_lost_records = matches!(damage_flag, Some(lost) if lost.concerns(&self.client));
+        self.doubtful = damage_flag.and_then(Lost::bounded_doubt);
         self.doubtful.take_if(|events| events.len() > LIST_MAX);
         Ok(Response::Finished { has_lost_records })
     }

@@ -1,8 +1,9 @@
 //! Limits the effect of a peer's damaged log on a healthy replica.
 //!
 //! A replica that merges the version vector of a damaged peer may miss the effects of the events
-//! that were new to it, so it **adopts** the marker `DAMAGED_LOG`. Its own data is intact: if it
-//! is missing an entry of any other event, that entry was removed. [`Lost::intact`] is the bound.
+//! that were new to it, so it **adopts** the damage flag `DAMAGED_LOG`. Its own data is intact: if
+//! it is missing an entry of any other event, that entry was removed. [`Lost::intact`] is the
+//! bound.
 //!
 //! A merge of a marked state keeps the entries that are missing from it, and a damaged peer can
 //! regain entries from a stale one. Equal version vectors with different roots would later be
@@ -13,10 +14,10 @@
 //! - by the adopter, when it catches up from a peer that has all its events.
 //!
 //! The first is skipped if the peer crashes during that merge, and the second if a third replica
-//! clears the marker first.
+//! clears the damage flag first.
 //!
-//! Earlier versions record no bound. If one adopts the marker, or compacts the store afterwards,
-//! all events of the space are in doubt.
+//! Earlier versions record no bound. If one adopts the damage flag, or compacts the store
+//! afterwards, all events of the space are in doubt.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -56,7 +57,8 @@ impl Lost {
         contains(&self.doubtful(dot.actor), dot)
     }
 
-    /// The doubtful events of an adopted marker. Returns `None` for a loss of the replica's own.
+    /// The doubtful events of an adopted damage flag. Returns `None` for a loss of the replica's
+    /// own.
     pub(in crate::replica) fn bounded_doubt(&self) -> Option<DoubtfulEvents> {
         self.intact.as_ref()?;
         let ranges = self.doubtful_ranges();
@@ -77,14 +79,14 @@ impl Lost {
 }
 
 impl<S: Storage + ?Sized> Replica<S> {
-    /// Whether this replica has the marker because of damage to its own log. A marker that an
-    /// earlier version has adopted counts too.
+    /// Whether this replica has the damage flag because of damage to its own log. A damage flag
+    /// that an earlier version has adopted counts too.
     pub(in crate::replica) fn has_own_damage(&self) -> bool {
         matches!(self.lost.get(&DAMAGED_LOG), Some(lost) if lost.intact.is_none())
     }
 
     /// Marks the events of a marked peer that are new to this replica.
-    pub(in crate::replica) fn adopt_marker(&mut self, theirs: &Versions, rows: &mut Batch) {
+    pub(in crate::replica) fn adopt_damage_flag(&mut self, theirs: &Versions, rows: &mut Batch) {
         debug_assert!(!self.has_own_damage(), "an own loss is never narrowed");
         let mut intact = self.versions.clone();
         let mut versions = self.versions.clone();

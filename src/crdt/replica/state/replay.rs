@@ -1,8 +1,8 @@
 //! Replays the log into the index, and works out what damaged records may have held.
 //!
-//! After damage, the version vector can cover events whose effects are missing. The marker
-//! `DAMAGED_LOG` lists those events. A peer that lacks any of them has to take the marker over, so
-//! it should list no more than necessary.
+//! After damage, the version vector can cover events whose effects are missing. The damage flag
+//! `DAMAGED_LOG` lists those events. A peer that lacks any of them has to take the damage flag
+//! over, so it should list no more than necessary.
 
 use std::io;
 
@@ -74,11 +74,12 @@ impl<S: Storage + ?Sized> Replica<S> {
             self.merge_all()?;
             // Later events may have advanced the version vector past the lost ones, so mark the
             // loss again. This may report a loss that a later record had already resolved, which is
-            // harmless because the marker deletes no data.
+            // harmless because the damage flag deletes no data.
             self.mark_affected(&affected, &mut rows);
 
             // A replica with its whole history can only lack its newest events, which no peer takes
-            // for removals. The marker then merely asks for a backup, and those omit the settings.
+            // for removals. The damage flag then merely asks for a backup, and those omit the
+            // settings.
             if has_whole_history && self.space == SpaceName::settings().as_str() {
                 self.set_pattern(DAMAGED_LOG, None, &mut rows);
                 self.set_lost(DAMAGED_LOG, None, &mut rows);

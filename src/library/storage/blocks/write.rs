@@ -14,7 +14,7 @@ use super::block::{Block, EncodedBlock, LAST_END, Pair, checksum, count_episodes
 use super::head::{Head, Row};
 use super::read::PatternRows;
 use crate::storage::index::Update;
-use crate::storage::index::rows::{BLOCK_MARKERS, damaged};
+use crate::storage::index::rows::{BLOCK_GUARD_ROWS, damaged};
 
 /// The effect of an event on a pair.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,7 +51,7 @@ impl PatternRows<'_> {
         };
 
         if old.is_empty() && !new.is_empty() {
-            updates.extend(BLOCK_MARKERS.map(|key| (key.into(), Some([].into()))));
+            updates.extend(BLOCK_GUARD_ROWS.map(|key| (key.into(), Some([].into()))));
         }
         self.replace_blocks(old, new, updates);
         updates.push(self.row_update(row));

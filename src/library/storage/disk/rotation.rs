@@ -22,7 +22,7 @@ impl Disk {
     /// Describes all spaces and drops if the current file is empty.
     pub(super) fn append_start_records(&mut self) -> io::Result<()> {
         if self.log.is_at_file_start() {
-            self.log.append_marker()?;
+            self.log.append_extent_record()?;
             for (number, space) in &self.spaces {
                 space.append_start(*number, &mut self.log)?;
             }
@@ -96,7 +96,7 @@ impl Disk {
         let synced = self.check_index().and_then(|()| self.reader.index.sync());
         synced.inspect_err(|_| self.invalidate_index())?;
 
-        // Append an end marker, so that damage in the last write is never mistaken for a torn
+        // Append an extent record, so that damage in the last write is never mistaken for a torn
         // write. Once the old files are deleted, that write holds the only copy of the re-appended
         // data.
         self.log.release_files(until);

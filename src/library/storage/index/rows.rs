@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// The order matters for crash safety. The position comes last, so an interrupted commit is
 /// repeated by replaying the log. A lost pattern must be marked before its row is deleted, and a
 /// merge must write its patterns before it advances the version vector. The only exception to the
-/// order is that a restored pattern is written before its marker is deleted.
+/// order is that a restored pattern is written before its loss record is deleted.
 #[derive(Clone, Copy)]
 pub enum Kind {
     /// Keyed by actor: the sequence number of its last event that counts as this store's own. Later
@@ -74,16 +74,16 @@ pub const SLED_SNAPSHOT: &[u8] = &[0, 1];
 pub const DROPS: &[u8] = &[0, 2];
 
 /// The first bytes of the key of a block. No space has this number, and it puts the blocks after
-/// the markers of lost patterns and before the heads: see `blocks/recovery.rs`.
+/// the loss records of lost patterns and before the heads: see `blocks/recovery.rs`.
 pub const BLOCKS: &[u8] = &[Kind::Lost as u8, 0xff, 0xff];
 /// The length of [`BLOCKS`], a space number and the key of a pattern.
 pub const BLOCK_PREFIX_LENGTH: usize = BLOCKS.len() + 2 + size_of::<Key>();
 /// An empty row that is written before the first block.
 pub const HAS_BLOCKS: &[u8] = &[Kind::Lost as u8];
-/// Empty rows that make earlier versions rebuild an index with blocks, and reject its checkpoint.
+/// These empty rows make earlier versions rebuild an index with blocks, and reject its checkpoint.
 /// Versions since format 4 fail to parse the first key, even if a crash has kept nothing else. All
 /// versions fail to decode the second row as a space.
-pub const BLOCK_MARKERS: [&[u8]; 2] = [HAS_BLOCKS, &[Kind::Space as u8, 0xff, 0xff, 1]];
+pub const BLOCK_GUARD_ROWS: [&[u8]; 2] = [HAS_BLOCKS, &[Kind::Space as u8, 0xff, 0xff, 1]];
 /// Marks an index in which an earlier version has stored changes apart from their patterns.
 pub const HAS_DELTAS: &[u8] = &[Kind::Space as u8, 0xff, 0xff];
 
@@ -104,7 +104,7 @@ pub fn is_block(key: &[u8]) -> bool {
 
 /// Whether a row is one of those that storing a pattern can write.
 pub fn is_of_pattern(key: &[u8]) -> bool {
-    key.first() == Some(&(Kind::Pattern as u8)) || is_block(key) || BLOCK_MARKERS.contains(&key)
+    key.first() == Some(&(Kind::Pattern as u8)) || is_block(key) || BLOCK_GUARD_ROWS.contains(&key)
 }
 
 pub fn key(kind: Kind, space: u16, rest: &[u8]) -> Vec<u8> {

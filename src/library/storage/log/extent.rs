@@ -1,9 +1,10 @@
 //! Records where the log begins and ends, so that a missing file is damage and not a shorter log.
 //!
-//! A **marker** is a start record with the space number [`END`], whose body is the first position
-//! that the store needs. One is written at the start of each file, before files are deleted, and
-//! when the store closes. The last marker counts. Earlier versions write markers without a body,
-//! also before they delete files, and so cancel the position that they would make wrong.
+//! An **extent record** is a start record with the space number [`END`], whose body is the first
+//! position that the store needs. An extent record is written at the start of each file, before
+//! files are deleted, and when the store closes. The last extent record counts. Earlier versions
+//! write them without a body, also before they delete files, and so cancel the position that they
+//! would make wrong.
 //!
 //! The end cannot be recorded in the log itself: see [`Files::last_known_file`].
 //!
@@ -22,17 +23,20 @@ use consilience_crdt::replica::Position;
 
 use super::{END, HEADER, Log, RawRecord};
 
-/// The size of a marker in bytes, in this version and in earlier ones.
-const MARKER_SIZES: [usize; 2] = [HEADER + size_of::<Position>(), HEADER];
+/// The size of an extent record in bytes, in this version and in earlier ones.
+const EXTENT_RECORD_SIZES: [usize; 2] = [HEADER + size_of::<Position>(), HEADER];
 
 impl RawRecord {
-    pub(in crate::storage) fn is_marker(&self) -> bool {
+    pub(in crate::storage) fn is_extent_record(&self) -> bool {
         self.space == END && self.is_start
     }
 
-    /// The start of the log, if this is a marker that records it.
+    /// The start of the log, if this is an extent record with a body.
     pub(in crate::storage) fn log_start(&self) -> Option<Position> {
-        let bytes = self.body().first_chunk().filter(|_| self.is_marker())?;
+        let bytes = self
+            .body()
+            .first_chunk()
+            .filter(|_| self.is_extent_record())?;
         Some(Position::from_le_bytes(*bytes))
     }
 }
@@ -40,16 +44,19 @@ impl RawRecord {
 impl Log {
     /// Makes the log begin at its recorded start.
     pub(super) fn restore_start(&mut self) -> io::Result<()> {
-        let recorded = self.last_marker()?.and_then(|marker| marker.log_start());
+        let recorded = self
+            .last_extent_record()?
+            .and_then(|record| record.log_start());
         self.is_start_recorded = recorded.is_some() || self.size() == 0;
         let start = recorded.unwrap_or(self.start());
-        // No valid marker releases its own file.
+        // No valid extent record releases its own file.
         let start = start.min(self.file_start(self.synced));
         let start = self.complete_unknown_start(start)?;
         self.starts = self.starts.split_off(&start);
         self.begin_by(start);
 
-        // A new file is empty at first, but the earlier ones are only deleted once it has a marker.
+        // A new file is empty at first, but the earlier ones are only deleted once it has an extent
+        // record.
         let start = self.start();
         if start > 0 && self.known_end <= start && self.next_readable(start)?.is_none() {
             self.begin_by(start - 1);
@@ -92,12 +99,12 @@ impl Log {
             .map(|(start, end)| *start..*end)
     }
 
-    /// The last marker in the newest file that has any record.
-    fn last_marker(&self) -> io::Result<Option<RawRecord>> {
+    /// The last extent record in the newest file that has any record.
+    fn last_extent_record(&self) -> io::Result<Option<RawRecord>> {
         // After a clean shutdown, it is the last record.
-        for size in MARKER_SIZES {
+        for size in EXTENT_RECORD_SIZES {
             if let Some(raw) = self.read_intact(self.synced.saturating_sub(size as u64))?
-                && raw.is_marker()
+                && raw.is_extent_record()
                 && raw.next == self.synced
             {
                 return Ok(Some(raw));
@@ -106,20 +113,21 @@ impl Log {
 
         for start in self.starts.iter().rev() {
             let mut has_records = false;
-            let mut marker = None;
+            let mut record = None;
             for scanned in self.records(*start) {
                 let (_, raw) = scanned?;
                 has_records |= raw.is_some();
-                marker = raw.filter(RawRecord::is_marker).or(marker);
+                record = raw.filter(RawRecord::is_extent_record).or(record);
             }
             if has_records {
-                return Ok(marker);
+                return Ok(record);
             }
         }
         Ok(None)
     }
 
-    /// Whether the log was opened empty or with a recorded start, or has been given a marker since.
+    /// Whether the log was opened empty or with a recorded start, or has been given an extent
+    /// record since.
     pub fn is_start_recorded(&self) -> bool {
         self.is_start_recorded
     }
@@ -150,13 +158,13 @@ impl Log {
     }
 
     /// Declares that the files which end at or before `until` are no longer needed. They may be
-    /// deleted once the next marker is durable.
+    /// deleted once the next extent record is durable.
     pub fn release_files(&mut self, until: Position) {
         self.needed_from = self.needed_from.max(self.file_start(until));
     }
 
-    /// Adds a marker to the current write.
-    pub fn append_marker(&mut self) -> io::Result<()> {
+    /// Adds an extent record to the current write.
+    pub fn append_extent_record(&mut self) -> io::Result<()> {
         self.is_start_recorded = true;
         self.append(END, true, &self.needed_from.to_le_bytes())
     }

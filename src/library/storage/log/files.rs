@@ -1,8 +1,8 @@
 //! The segment files that hold the bytes of the log, on disk or in memory.
 //!
 //! [`Files`] addresses them as one byte sequence and knows nothing about records. [`LogDirectory`]
-//! keeps them in a directory, along with the clean-shutdown marker. [`TemporaryFiles`] backs stores
-//! that are discarded on close.
+//! keeps them in a directory, along with the shutdown file. [`TemporaryFiles`] backs stores that
+//! are discarded on close.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -90,14 +90,14 @@ pub trait Files: Send + Sync {
         true
     }
 
-    /// Writes the clean-shutdown marker for the next process.
-    fn write_shutdown_marker(&self, _content: &[u8]) -> io::Result<()> {
+    /// Writes the shutdown file for the next process.
+    fn write_shutdown_file(&self, _content: &[u8]) -> io::Result<()> {
         Ok(())
     }
 
-    /// Reads the clean-shutdown marker. Returns `None` if there is none, or if the log has changed
-    /// since it was written.
-    fn read_shutdown_marker(&self) -> Option<Vec<u8>> {
+    /// Reads the shutdown file. Returns `None` if there is none, or if the log has changed since it
+    /// was written.
+    fn read_shutdown_file(&self) -> Option<Vec<u8>> {
         None
     }
 }
@@ -126,23 +126,23 @@ struct Tail {
     is_synced: bool,
 }
 
-/// No log gets this long, so a marker with a higher position is damaged.
+/// No log gets this long, so a shutdown file with a higher position is damaged.
 const POSITION_MAX: Position = 1 << 60;
 
-/// File name of the clean-shutdown marker: see [`Files::write_shutdown_marker`]. Its stamp is also
-/// the [`Files::last_known_file`], so the first write to each log file replaces the marker with one
-/// that matches no file.
-const SHUTDOWN_MARKER: &str = "next";
+/// The name of the shutdown file: see [`Files::write_shutdown_file`]. Its stamp is also the
+/// [`Files::last_known_file`], so the first write to each log file replaces the shutdown file with
+/// one that matches no log file.
+const SHUTDOWN_FILE: &str = "next";
 
 #[derive(Serialize, Deserialize)]
-struct ShutdownMarker<'a> {
+struct ShutdownFile<'a> {
     log: LogStamp,
     #[serde(with = "serde_bytes")]
     content: &'a [u8],
 }
 
-impl ShutdownMarker<'_> {
-    /// Encodes the marker, followed by its CRC-32, which earlier versions ignore.
+impl ShutdownFile<'_> {
+    /// Encodes the shutdown file, followed by its CRC-32, which earlier versions ignore.
     fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = encode(self);
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
@@ -258,29 +258,30 @@ impl LogDirectory {
         Ok(())
     }
 
-    /// Not synced: the marker may be older or missing after a power loss.
-    fn write_marker(&self, marker: &ShutdownMarker<'_>) -> io::Result<()> {
-        self.segments.file_path(marker.log.start)?;
+    /// Replaces the shutdown file without syncing it, so it may be older or missing after a power
+    /// loss.
+    fn save_shutdown_file(&self, shutdown: &ShutdownFile<'_>) -> io::Result<()> {
+        self.segments.file_path(shutdown.log.start)?;
         let directory = self.segments.path();
-        let path = directory.join(SHUTDOWN_MARKER);
-        let marker = marker.to_bytes();
-        if fs::read(&path).is_ok_and(|old| old == marker) {
+        let path = directory.join(SHUTDOWN_FILE);
+        let bytes = shutdown.to_bytes();
+        if fs::read(&path).is_ok_and(|old| old == bytes) {
             return Ok(());
         }
 
         self.sync_inherited_writes()?;
         let mut file =
             platform::temporary_file(&tempfile::Builder::new(), directory, Visibility::Private)?;
-        file.write_all(&marker)?;
+        file.write_all(&bytes)?;
         platform::persist(file, &path)
     }
 
-    fn read_marker(&self) -> Option<(LogStamp, Vec<u8>)> {
-        let bytes = fs::read(self.segments.path().join(SHUTDOWN_MARKER)).ok()?;
-        let marker: ShutdownMarker<'_> = read(&bytes).ok()?;
+    fn load_shutdown_file(&self) -> Option<(LogStamp, Vec<u8>)> {
+        let bytes = fs::read(self.segments.path().join(SHUTDOWN_FILE)).ok()?;
+        let shutdown: ShutdownFile<'_> = read(&bytes).ok()?;
         // Earlier versions write no checksum.
-        let is_intact = bytes == marker.to_bytes() || bytes == encode(&marker);
-        is_intact.then(|| (marker.log, marker.content.into()))
+        let is_intact = bytes == shutdown.to_bytes() || bytes == encode(&shutdown);
+        is_intact.then(|| (shutdown.log, shutdown.content.into()))
     }
 
     /// Truncates the preallocated zeros.
@@ -337,7 +338,7 @@ impl Files for LogDirectory {
         }
 
         environment::before_log_change(0)?;
-        // A process that was killed may have written the marker that releases the file.
+        // A process that was killed may have written the extent record that releases the file.
         self.sync_inherited_writes()?;
         self.segments.delete(start)
     }
@@ -405,7 +406,7 @@ impl Files for LogDirectory {
                 length: end - start,
                 ..LogStamp::default()
             };
-            if let Err(error) = self.write_marker(&ShutdownMarker { log, content: &[] }) {
+            if let Err(error) = self.save_shutdown_file(&ShutdownFile { log, content: &[] }) {
                 tracing::debug!(%error, "cannot record the end of the log");
             }
         }
@@ -417,7 +418,7 @@ impl Files for LogDirectory {
     }
 
     fn last_known_file(&self) -> Range<Position> {
-        match self.read_marker() {
+        match self.load_shutdown_file() {
             Some((LogStamp { start, length, .. }, _)) if start.max(length) < POSITION_MAX => {
                 start..start + length
             }
@@ -454,7 +455,7 @@ impl Files for LogDirectory {
         }
     }
 
-    fn write_shutdown_marker(&self, content: &[u8]) -> io::Result<()> {
+    fn write_shutdown_file(&self, content: &[u8]) -> io::Result<()> {
         if self.is_read_only {
             return Ok(());
         }
@@ -464,11 +465,11 @@ impl Files for LogDirectory {
         let mut log = self.stamp()?;
         // Another program may have truncated the file.
         log.length = self.end() - log.start;
-        self.write_marker(&ShutdownMarker { log, content })
+        self.save_shutdown_file(&ShutdownFile { log, content })
     }
 
-    fn read_shutdown_marker(&self) -> Option<Vec<u8>> {
-        let (log, content) = self.read_marker()?;
+    fn read_shutdown_file(&self) -> Option<Vec<u8>> {
+        let (log, content) = self.load_shutdown_file()?;
         (log == self.stamp().ok()?).then_some(content)
     }
 

@@ -65,7 +65,7 @@ fn open_checkpoint(
 
     // Require a clean shutdown. After a crash the checkpoint may be far behind the log, and after
     // the log is restored from a backup the two may not match.
-    files.read_shutdown_marker()?;
+    files.read_shutdown_file()?;
     let checkpoint = Checkpoint::open(path).ok()?;
     let disk = Disk::open_matching(files.clone(), checkpoint.index()).ok();
 
@@ -213,19 +213,19 @@ impl WriterThread {
 
     /// Opens the replicas without building their Merkle trees.
     fn open_without_trees(&mut self) -> Result<()> {
-        let marker = self.files.read_shutdown_marker();
+        let shutdown_content = self.files.read_shutdown_file();
         self.open_replicas()?;
-        self.resume_actors(marker);
+        self.resume_actors(shutdown_content);
         Ok(())
     }
 
     /// Leaves the fast open path: opens the full index, and the replicas with their Merkle trees.
     pub fn open_trees(&mut self) -> Result<()> {
         self.shared.is_fast_path.store(false, Ordering::Release);
-        let marker = if self.replicas.is_empty() {
-            self.files.read_shutdown_marker()
+        let shutdown_content = if self.replicas.is_empty() {
+            self.files.read_shutdown_file()
         } else {
-            Some(self.shutdown_marker())
+            Some(self.encode_shutdown_content())
         };
 
         if self.is_fast_path() {
@@ -235,7 +235,7 @@ impl WriterThread {
         let opened = self.open_replicas();
         let checkpoint = lock(&self.disk).replace_checkpoint(None);
         if opened.is_ok() {
-            self.resume_actors(marker);
+            self.resume_actors(shutdown_content);
         } else {
             if checkpoint.is_some() {
                 self.index_source.delete_checkpoint();

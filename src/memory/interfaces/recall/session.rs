@@ -80,7 +80,9 @@ enum Record {
         source: Hash,
         state: Option<Hash>,
     },
-    Marker(Hash),
+    /// See [`Session::set_flag`].
+    #[serde(rename = "Marker")]
+    Flag(Hash),
 }
 
 /// The facts that one session has been given.
@@ -95,7 +97,7 @@ pub struct Session {
     withdrawn: Vec<Given>,
     /// By source.
     states: BTreeMap<Hash, Option<Hash>>,
-    markers: BTreeSet<Hash>,
+    flags: BTreeSet<Hash>,
     unsaved: Vec<Record>,
 }
 
@@ -189,16 +191,16 @@ impl Session {
     }
 
     /// Records something other than a fact, and returns whether it is new to the session.
-    pub fn insert_marker(&mut self, text: &str) -> bool {
-        let is_new = !self.has_marker(text);
+    pub fn set_flag(&mut self, text: &str) -> bool {
+        let is_new = !self.has_flag(text);
         if is_new {
-            self.append(Record::Marker(self.hash(text)));
+            self.append(Record::Flag(self.hash(text)));
         }
         is_new
     }
 
-    pub fn has_marker(&self, text: &str) -> bool {
-        self.markers.contains(&self.hash(text))
+    pub fn has_flag(&self, text: &str) -> bool {
+        self.flags.contains(&self.hash(text))
     }
 
     /// Appends the new records to the file. A new session also deletes expired files.
@@ -237,7 +239,7 @@ impl Session {
             }
             Record::Withdrawn(version) => self.withdrawn.extend(self.given.remove(&version)),
             Record::State { source, state } => _ = self.states.insert(source, state),
-            Record::Marker(marker) => _ = self.markers.insert(marker),
+            Record::Flag(flag) => _ = self.flags.insert(flag),
         }
     }
 

@@ -229,9 +229,10 @@ impl<'a> GitRemote<'a> {
                 // The other machines must learn of a new key even so, or they keep the old one.
                 (Err(error), None, _) if Cause::of(&error) == Cause::Rejected => {
                     if let Some(base) = expected
-                        && let Some(markers) = commit_markers(repository, base, new_files)?
+                        && let Some(announcements) =
+                            commit_announcements(repository, base, new_files)?
                     {
-                        push(Some(&markers))?;
+                        push(Some(&announcements))?;
                     }
                     return Err(error);
                 }
@@ -263,9 +264,9 @@ impl<'a> GitRemote<'a> {
     }
 }
 
-/// Makes a child of `base` that only adds the empty files among `new_files`, which are the markers
-/// of keys. Returns `None` if there are none.
-fn commit_markers(
+/// Makes a child of `base` that only adds the empty files among `new_files`, which are the
+/// announcements of keys. Returns `None` if there are none.
+fn commit_announcements(
     repository: &Repository,
     base: &str,
     mut new_files: Vec<(String, PathBuf)>,

@@ -50,7 +50,7 @@ fn backdate(folder: &Path) {
 fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
-    // Markers have no extension.
+    // Key announcements have no extension.
     paths.filter(|path| path.extension().is_some()).collect()
 }
 

@@ -119,10 +119,10 @@ fn open(directory: &Path) -> io::Result<Table> {
 
 /// Keeps the next process from opening a generation. Needs no disk space.
 fn abandon(directory: &Path) {
-    // Generation 0 has no marker, and counts as complete while any of its files exists.
-    let has_marker = generation_of(directory).is_some();
+    // Generation 0 has no `COMPLETE` file, and counts as complete while any of its files exists.
+    let uses_complete_file = generation_of(directory).is_some();
     // After a failure, the next panic tries again.
-    let _ = if has_marker {
+    let _ = if uses_complete_file {
         platform::remove_file(&directory.join(COMPLETE))
     } else {
         directory::delete(directory, |entry| generation_of(entry) == Some(0))

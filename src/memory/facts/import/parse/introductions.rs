@@ -287,15 +287,15 @@ fn introduction(blocks: &[Block], index: usize, open: &[Introduction]) -> Option
     let is_before_prose = next == Shape::Paragraph;
 
     let style = match *shape {
-        Shape::Item(marker) if (has_colon || is_emphasized) && !is_before_prose => {
+        Shape::Item(list_marker) if (has_colon || is_emphasized) && !is_before_prose => {
             // Before a sibling, "Phone:" is more often an empty field than an introduction.
-            let is_in_series = open
-                .iter()
-                .any(|above| above.style == Style::Item(marker) && above.governs == Some(next));
+            let is_in_series = open.iter().any(|above| {
+                above.style == Style::Item(list_marker) && above.governs == Some(next)
+            });
             let heads_siblings = !text.contains('\n')
                 && (is_in_series
                     || negation(text).is_some() && (has_colon || is_bare_negation(text)));
-            (next != *shape || heads_siblings).then_some(Style::Item(marker))?
+            (next != *shape || heads_siblings).then_some(Style::Item(list_marker))?
         }
         Shape::Paragraph if is_emphasized && has_colon => Style::Emphasized,
         Shape::Paragraph if is_emphasized => Style::Heading,

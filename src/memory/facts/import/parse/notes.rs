@@ -224,14 +224,14 @@ fn remove_ranges(
     text + &note[start..end]
 }
 
-/// Returns the text of a block, without the marker and indentation of a list item.
+/// Returns the text of a block, without the list marker and the indentation of an item.
 fn fact(tag: TagEnd, block: &str) -> String {
     let mut text = block.trim();
     let mut indentation = 0;
     if tag == TagEnd::Item {
-        let (marker, item) = text.split_once(char::is_whitespace).unwrap_or_default();
+        let (list_marker, item) = text.split_once(char::is_whitespace).unwrap_or_default();
         text = item.trim_start();
-        indentation = marker.len() + 1;
+        indentation = list_marker.len() + 1;
     }
 
     // In an HTML block, keep only the text between the tag lines.

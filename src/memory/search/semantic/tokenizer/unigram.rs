@@ -9,7 +9,7 @@ use unicode_normalization::UnicodeNormalization;
 
 use crate::error::Result;
 
-/// The marker for the start of a word.
+/// The symbol for the start of a word.
 const WORD_START: char = '▁';
 /// How far an unknown character scores below the rarest piece, as in `SentencePiece`.
 const UNKNOWN_PENALTY: f64 = 10.0;

@@ -73,12 +73,12 @@ impl WordPiece {
         }
         let mut ids = Vec::new();
         while !word.is_empty() {
-            let marker = if ids.is_empty() { "" } else { "##" };
-            let piece = [marker, word].concat();
+            let prefix = if ids.is_empty() { "" } else { "##" };
+            let piece = [prefix, word].concat();
             let (length, id) = (1..=word.len()).rev().find_map(|length| {
                 Some((
                     length,
-                    self.vocabulary.get(piece.get(..marker.len() + length)?)?,
+                    self.vocabulary.get(piece.get(..prefix.len() + length)?)?,
                 ))
             })?;
             ids.push(*id);

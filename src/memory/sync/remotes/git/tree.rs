@@ -81,8 +81,8 @@ impl Tree {
     }
 }
 
-/// Whether a name has the form of an exchange's files and markers. Such a name is safe to create on
-/// every operating system.
+/// Whether a name has the form of an exchange's files and key announcements. Such a name is safe to
+/// create on every operating system.
 pub fn is_exchange_file(name: &str) -> bool {
     let stem = name.strip_suffix(".consilience").unwrap_or(name);
     let is_plain = stem

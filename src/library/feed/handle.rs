@@ -95,7 +95,7 @@ impl Feed {
         for space in [patterns, reported, tombstones] {
             space.store.space(&space.name)?;
         }
-        self.spaces.migrate_legacy_writes()
+        self.spaces.migrate_writes_of_earlier_versions()
     }
 
     /// Matches reported patterns by embedding instead of by id, for engines whose ids are not

@@ -16,9 +16,9 @@ const EVENT_PREFIX: &str = "\0event-";
 
 impl Spaces {
     /// Rewrites the data that earlier versions wrote for this feed, if there is any.
-    pub fn migrate_legacy_writes(&self) -> Result<()> {
+    pub fn migrate_writes_of_earlier_versions(&self) -> Result<()> {
         // Only earlier versions record events as episodes.
-        let is_legacy = |previous: &Pattern| {
+        let is_from_earlier_version = |previous: &Pattern| {
             previous
                 .episodes
                 .iter()
@@ -29,7 +29,7 @@ impl Spaces {
             .iter()
             .next()
             .transpose()?
-            .is_some_and(|first| is_legacy(&first))
+            .is_some_and(|first| is_from_earlier_version(&first))
         {
             return Ok(());
         }

@@ -1,6 +1,6 @@
 //! The client side of the control socket, which sends calls to the process that has the store open
 //! (the lock holder). `control.rs` is the server, and `older.rs` converts calls for a lock holder
-//! of an older version.
+//! of an earlier version.
 //!
 //! A connection that closes without a response is inconclusive: the lock holder may have exited,
 //! may be closing the store, or may have hit its connection limit. Only the store's lock shows who
@@ -82,8 +82,8 @@ impl Remote {
     /// Performs a call on `stream`, or on a pooled or new connection if `stream` is `None`. The
     /// connection that delivered the response is left in `stream`. Returns the encoded result.
     pub fn call(&self, stream: &mut Option<Stream>, call: &Call) -> Result<Vec<u8>> {
-        let older_form = older::older_form(call);
-        let call = older_form.as_ref().unwrap_or(call);
+        let converted = older::form_for_earlier_versions(call);
+        let call = converted.as_ref().unwrap_or(call);
         let response = match stream.take() {
             Some(stream) => exchange(stream, &self.directory, call),
             None => self.call_pooled(call),

@@ -1,8 +1,8 @@
-//! Converts calls for a lock holder of an older version, so that callers see only current calls.
+//! Converts calls for a lock holder of an earlier version, so that callers see only current calls.
 //!
 //! A search is always sent in the oldest form that can express it, which every version accepts. If
-//! the lock holder rejects a call as unknown, [`emulate`] gets the same result from older calls. A
-//! call without such an equivalent fails with
+//! the lock holder rejects a call as unknown, [`emulate`] gets the same result from the calls of
+//! earlier versions. A call without such an equivalent fails with
 //! [`ErrorReason::ProcessTooOld`](crate::ErrorReason::ProcessTooOld).
 
 use consilience_crdt::model::Change;
@@ -17,8 +17,13 @@ use crate::search::{PatternSelection, SearchHit, over_fetch};
 use crate::tombstone::space_of;
 use crate::writer::{DumpChanges, DumpStart, Erasure, Error, ErrorKind, Result};
 
-/// Something that older lock holders cannot do, and that callers must know before they write.
-/// Listed in the order of introduction, so each implies the earlier ones.
+/// The target of this module's log messages. It is also the name of a Python logger, so it must not
+/// follow the path of the module.
+const LOG_TARGET: &str = "consilience::process::remote::older";
+
+/// Something that the lock holders of earlier versions cannot do, and that callers must know before
+/// they write. The variants are listed in the order of introduction, so each implies the earlier
+/// ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Capability {
     Trash,
@@ -47,7 +52,7 @@ pub trait Caller {
 }
 
 /// Returns an equivalent call that more versions know, if there is one.
-pub fn older_form(call: &Call) -> Option<Call> {
+pub fn form_for_earlier_versions(call: &Call) -> Option<Call> {
     match call {
         Call::SearchWhere(_, _, count, selection) | Call::SimilarWhere(_, _, count, selection)
             if is_indexed(selection) =>
@@ -73,7 +78,11 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
             }
         }
         Call::CheckIndex => {
-            tracing::warn!(error = %rejection, "skipped checking the index against the log");
+            tracing::warn!(
+                target: LOG_TARGET,
+                error = %rejection,
+                "skipped checking the index against the log"
+            );
             Reply::CheckIndex(0)
         }
         // Such a lock holder rewrites hidden opinions only when it connects.
@@ -160,7 +169,7 @@ pub fn erase(holder: &impl Caller, erasure: Erasure) -> Result<String> {
     holder.call(&Call::network(&NetworkCall::erase(erasure.keys)))
 }
 
-/// Whether `selection` only requires some fields, which the older forms can express.
+/// Whether `selection` only requires some fields, which the calls of earlier versions can express.
 fn is_indexed(selection: &PatternSelection) -> bool {
     selection.episodes.is_empty() && selection.filter.indexed_part().is_exact
 }
@@ -210,8 +219,9 @@ mod tests {
 
     #[test]
     fn a_search_is_sent_in_its_oldest_form() {
-        let sent =
-            |filters| searches(filters).map(|search| Some(encode(&older_form(&search.call)?)));
+        let sent = |filters| {
+            searches(filters).map(|search| Some(encode(&form_for_earlier_versions(&search.call)?)))
+        };
         let encoded = |calls: [Call; 2]| calls.map(|call| Some(encode(&call)));
 
         let plain = [

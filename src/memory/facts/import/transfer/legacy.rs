@@ -27,7 +27,7 @@ const SESSION_NAME_MAX: usize = 40;
 
 /// The result of matching untracked imports with the current files.
 #[derive(Default)]
-pub struct Legacy<'a> {
+pub struct EarlierVersionImports<'a> {
     /// The episodes that tracked ones replace, by pattern id.
     pub adopted: BTreeMap<&'a str, Vec<Adopted<'a>>>,
     /// A message for each fact that may be outdated. Given only when a file is first tracked.
@@ -49,12 +49,12 @@ struct Session<'a> {
     facts: Vec<(&'a Pattern, &'a EpisodeId)>,
 }
 
-impl<'a> Legacy<'a> {
+impl<'a> EarlierVersionImports<'a> {
     pub fn find(claims: &'a Claims, sources: &Sources, replica: &str) -> Result<Self> {
-        let mut legacy = Self::default();
+        let mut imports = Self::default();
         let sessions = sessions(claims);
         if sessions.is_empty() {
-            return Ok(legacy);
+            return Ok(imports);
         }
 
         let statements = statements(claims, sources);
@@ -93,7 +93,7 @@ impl<'a> Legacy<'a> {
 
             if is_same_input {
                 for (pattern, adopted) in matches {
-                    legacy
+                    imports
                         .adopted
                         .entry(pattern.id.as_str())
                         .or_default()
@@ -103,10 +103,10 @@ impl<'a> Legacy<'a> {
             // The session may have read a whole directory, of which this import reads one file.
             let is_whole = claims.parsed.directory.is_some() || is_generic_file(session.name);
             if is_first && (is_same_input || is_whole) {
-                legacy.report_remaining(&session, claims);
+                imports.report_remaining(&session, claims);
             }
         }
-        Ok(legacy)
+        Ok(imports)
     }
 
     fn report_remaining(&mut self, session: &Session, claims: &Claims) {

@@ -10,9 +10,9 @@
 //! A shared store uses a subdirectory, so that one folder can serve a personal store and several
 //! shared ones.
 
+mod announcements;
 mod folder;
 mod key;
-mod markers;
 mod outcome;
 #[cfg(not(feature = "internals"))]
 mod protocol;
@@ -37,12 +37,12 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant, SystemTime};
 
+use self::announcements::Standing;
 #[doc(hidden)]
 pub use self::folder::FILES_MAX;
 use self::folder::{Folder, Name, Scan, SharedFile};
 use self::key::KeyFile;
 pub use self::key::{adopt_key, has_outdated_key, is_other_key, ordinary_key};
-use self::markers::Standing;
 pub use self::outcome::Exchanged;
 use consilience_crdt::model::codec::{digest, encode};
 use consilience_crdt::model::{Digest, SpaceName};
@@ -313,7 +313,7 @@ impl Exchanger {
         let scan = self.folder.read().map_err(|error| self.with_path(error))?;
 
         let mut outcome = Exchanged::default();
-        let standing = markers::announce(&self.folder, &scan);
+        let standing = announcements::announce(&self.folder, &scan);
         let replaced = match standing.map_err(|error| self.with_path(error))? {
             Standing::Newest(replaced) => replaced,
             Standing::Outdated(advice) => {

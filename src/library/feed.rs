@@ -10,9 +10,9 @@
 mod by_id;
 mod by_meaning;
 mod cached;
+mod compat;
 mod erasures;
 mod handle;
-mod legacy;
 mod matches;
 mod overlay;
 mod reconcile;

@@ -3,7 +3,8 @@
 //! [`Keyring`] reads and writes all of their files. `docs/design/keys.md` has the reasons.
 //!
 //! The same rules hold for personal and shared keys, and for folders and git. `key_family.rs`
-//! defines families, generations and rivals, and `exchange/markers.rs` applies them to a folder.
+//! defines families, generations and rivals, and `exchange/announcements.rs` applies them to a
+//! folder.
 //!
 //! 1. **Announce.** Each exchange, even by a stopped store, leaves an announcement, which is the
 //!    empty file `gen-GENERATION-KEYID-TAG`. The tag is keyed BLAKE3 of both fields, under a key

@@ -24,7 +24,7 @@ use super::claim::Claim;
 use super::local::{Local, Opener};
 use super::lock_holder;
 use super::remote::Remote;
-use super::remote::older::{self, Caller, Capability};
+use super::remote::compat::{self, Caller, Capability};
 use crate::directory::{no_store, with_format_warning};
 use crate::platform::Stream;
 use crate::storage::SledIndex;
@@ -241,7 +241,7 @@ impl Access {
     /// The part of [`Access::call`] that is compiled only once, for all result types.
     fn answer(&self, call: &Call) -> Result<Reply> {
         match self.with_retry(|session| session.call(call)) {
-            Err(error) if error.is_unsupported() => older::emulate(self, call, error),
+            Err(error) if error.is_unsupported() => compat::emulate(self, call, error),
             result => result,
         }
     }
@@ -260,7 +260,7 @@ impl Access {
         match added.and_then(|()| self.call(&Call::erase_now(erasure.clone()))) {
             Ok(false) => Ok(Vec::new()),
             Ok(true) => Ok(ids),
-            Err(error) if error.is_unsupported() => Ok(vec![older::erase(self, erasure)?]),
+            Err(error) if error.is_unsupported() => Ok(vec![compat::erase(self, erasure)?]),
             Err(error) => Err(error),
         }
     }

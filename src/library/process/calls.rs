@@ -376,8 +376,8 @@ calls! {
         -> usize, Write, LONG, encode, Nothing
         => writer.write(&space, vec![(Change::CiteAgain(id, episodes), at)])?;
 
-    // Earlier versions know `SearchWhere` and `SimilarWhere` in these forms. Only `remote/older.rs`
-    // creates them.
+    // Earlier versions know `SearchWhere` and `SimilarWhere` in these forms. Only
+    // `remote/compat.rs` creates them.
     search = Search(space: SpaceName, words: String, count: usize)
         -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
         => search.full_text(&space, &words, count, &PatternSelection::of_fields(None))?;

@@ -1,12 +1,12 @@
 //! The client side of the control socket, which sends calls to the process that has the store open
-//! (the lock holder). `control.rs` is the server, and `older.rs` converts calls for a lock holder
+//! (the lock holder). `control.rs` is the server, and `compat.rs` converts calls for a lock holder
 //! of an earlier version.
 //!
 //! A connection that closes without a response is inconclusive: the lock holder may have exited,
 //! may be closing the store, or may have hit its connection limit. Only the store's lock shows who
 //! has it open.
 
-pub(super) mod older;
+pub(super) mod compat;
 
 use std::io::{self, ErrorKind as Io, Read, Write};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use self::older::Capability;
+use self::compat::Capability;
 use super::calls::{Call, VERSION};
 use super::control::{SOCKET, is_store_error, receive, send};
 use super::lock_holder;
@@ -82,7 +82,7 @@ impl Remote {
     /// Performs a call on `stream`, or on a pooled or new connection if `stream` is `None`. The
     /// connection that delivered the response is left in `stream`. Returns the encoded result.
     pub fn call(&self, stream: &mut Option<Stream>, call: &Call) -> Result<Vec<u8>> {
-        let converted = older::form_for_earlier_versions(call);
+        let converted = compat::form_for_earlier_versions(call);
         let call = converted.as_ref().unwrap_or(call);
         let response = match stream.take() {
             Some(stream) => exchange(stream, &self.directory, call),

@@ -10,9 +10,9 @@
 
 mod additions;
 mod claims;
+mod compat;
 mod lead_ins;
 mod ledger;
-mod legacy;
 mod moves;
 mod overlap;
 mod presence;

@@ -16,9 +16,9 @@ use consilience::{EpisodeId, Pattern, PatternId};
 use itertools::Itertools;
 
 use super::claims::Claims;
+use super::compat::EarlierVersionImports;
 use super::lead_ins::ErasedLeadIns;
 use super::ledger::ImportLedger;
-use super::legacy::EarlierVersionImports;
 use super::revisions::Revisions;
 use super::sources::Sources;
 use super::verdict::Verdict;

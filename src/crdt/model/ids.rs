@@ -95,6 +95,7 @@ impl ReplicaId {
     }
 
     /// Creates the id that a clone with this one takes when it separates.
+    #[must_use]
     pub fn separated(self, random: Self) -> Self {
         if self.has_namesakes() {
             Self(YIELDED << 48 | self.0 & NAME_BITS | random.0 & CLONE_BITS)
@@ -353,6 +354,7 @@ impl SpaceName {
 
     /// Returns the name of this space's tombstone space; see the library's `tombstone/record.rs`.
     /// `digest` is the digest of this space's name.
+    #[must_use]
     pub fn tombstone_space(&self, digest: Digest) -> Self {
         // An extra dot marks the tombstones of a local space, which are not replicated.
         let dot = if self.is_local() { "." } else { "" };

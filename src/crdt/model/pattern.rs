@@ -305,6 +305,7 @@ impl Pattern {
     }
 
     /// Copies everything except for the episodes.
+    #[must_use]
     pub fn without_episodes(&self) -> Self {
         Self {
             id: self.id.clone(),

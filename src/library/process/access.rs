@@ -98,6 +98,7 @@ impl Access {
     }
 
     /// Makes this handle that of a server.
+    #[must_use]
     pub fn with_claim(self, claim: Claim) -> Self {
         claim.try_take();
         Self {

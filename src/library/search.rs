@@ -221,7 +221,7 @@ impl Search {
         Ok(pattern.filter(|pattern| selection.includes(pattern)))
     }
 
-    /// Calls [`PatternSelection::candidates`] with the index of `space`.
+    /// Finds the patterns of `space` that `selection` allows: see [`PatternSelection::candidates`].
     fn selected(
         &self,
         space: &SpaceName,

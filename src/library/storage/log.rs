@@ -63,7 +63,7 @@ pub struct Log {
     files: Arc<dyn Files>,
     /// Where each file starts, including a first file that is missing.
     starts: BTreeSet<Position>,
-    /// The position that the next extent record records.
+    /// The start position to write in the next extent record.
     needed_from: Position,
     is_start_recorded: bool,
     /// A position that the log had reached before it was opened.

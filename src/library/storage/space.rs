@@ -376,9 +376,9 @@ impl Storage for SpaceStorage {
 
         let mut lost = BTreeMap::new();
         disk.scan(&self.key(Kind::Lost, &[]), &mut |key, row| {
-            let mut loss = read(row).map_err(damaged)?;
-            read_bound(row, &mut loss)?;
-            lost.insert(digest_of(key)?, loss);
+            let mut loss_record = read(row).map_err(damaged)?;
+            read_bound(row, &mut loss_record)?;
+            lost.insert(digest_of(key)?, loss_record);
             Ok(true)
         })?;
 

@@ -190,7 +190,7 @@ fn check(seed: u64) {
             pattern.text = Some(consilience_crdt::model::Text::new(&words).unwrap());
             let names = text.episodes.iter().map(ToString::to_string);
             pattern.episodes = names
-                .map(|name| crate::EpisodeId::new(&name).unwrap())
+                .map(|name| consilience_crdt::model::EpisodeId::new(&name).unwrap())
                 .collect();
             texts.insert(index.lengths.len(), text);
             index

@@ -2,9 +2,10 @@
 //! and files that are stale, corrupt or taken from a clone.
 
 mod aborts;
-mod adopted_losses;
 mod blocks;
 mod damaged_index;
+#[cfg(unix)]
+mod damaged_nodes;
 #[cfg(target_os = "linux")]
 mod full_disk;
 mod kill;
@@ -13,6 +14,7 @@ mod lost_files;
 mod mixed_files;
 #[cfg(target_os = "linux")]
 mod power;
+mod quarantine;
 mod read_errors;
 mod repairs;
 #[cfg(unix)]

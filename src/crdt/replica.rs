@@ -17,6 +17,7 @@ mod apply;
 mod clones;
 mod crdt;
 mod digests;
+mod erased;
 mod error;
 mod events;
 mod forks;
@@ -37,6 +38,7 @@ mod write;
 pub use apply::Applied;
 pub use apply::Verified;
 pub use crdt::NotNext;
+pub use erased::{Erased, ErasedPatterns};
 pub use error::{Error, Result};
 pub use events::BatchOutcome;
 pub use memory::Index;
@@ -51,7 +53,7 @@ pub use rules::Rule;
 #[cfg(feature = "internals")]
 pub use rules::without;
 pub use state::Random;
-pub use state::{AnyReplica, Replica};
+pub use state::{AnyReplica, DAMAGED_LOG, Replica};
 pub use storage::{CatchUp, Fetched};
 pub use storage::{
     EventHashes, Excerpt, InPlace, IndexChange, Leaf, Loaded, Lost, Merge, Place, Places, Position,

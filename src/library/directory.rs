@@ -1,10 +1,12 @@
 //! The directory of a store: its lock, its identity, and the small files beside the log.
 
 mod conflicted;
+mod heard;
 mod private_file;
 mod store_dir;
 
 pub use self::conflicted::warn_about_conflicted_copies;
+pub use self::heard::{Heard, Source};
 pub use self::private_file::PrivateFile;
 #[cfg(test)]
 pub use self::private_file::faults;

@@ -36,5 +36,5 @@ pub use request::ErasedSpaces;
 pub use request::RETENTION_SECS;
 pub use request::{EVENTS_MAX, Erasure, ErasureIo, PATTERNS_MAX};
 pub use review::{Cleanup, Progress, Review};
-pub use stored::{add, current, parse_dot, space};
+pub use stored::{add, current, parse_dot, readable_in, space};
 pub use whole::{REMOVAL_BATCH, is_vacant};

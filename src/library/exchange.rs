@@ -49,7 +49,7 @@ use consilience_crdt::model::{Digest, SpaceName};
 
 use self::protocol::{Erasures, provided};
 use self::space::SharedSpace;
-use crate::directory::with_denial;
+use crate::directory::{Heard, Source, with_denial};
 use crate::erasure::{self, Erasure, Progress};
 use crate::keys::record_exchange;
 use crate::process::Call;
@@ -306,6 +306,22 @@ impl Exchanger {
         Ok(outcome)
     }
 
+    /// Records that the folder has nothing more for the losses of these spaces.
+    fn record_heard(&self, spaces: &[SpaceName]) {
+        if !spaces.is_empty()
+            && let Some(directory) = self.store.access().folder()
+            && let Ok(losses) = self.store.call(&Call::losses())
+        {
+            let with_id = |space: &SpaceName| Some((space.clone(), losses.get(space)?.id?));
+            let losses: Vec<_> = spaces.iter().filter_map(with_id).collect();
+            Heard::record(
+                &directory,
+                Source::Folder(self.folder.path.clone()),
+                &losses,
+            );
+        }
+    }
+
     /// Exchanges each space. Also returns the progress of the erasure requests at the start.
     fn run_once(&mut self, may_replace_others: bool) -> Result<(Exchanged, Vec<Progress>)> {
         self.prepare()?;
@@ -347,6 +363,7 @@ impl Exchanger {
         let lost: BTreeMap<_, _> = statuses.map(|space| (space.name, space.lost)).collect();
 
         let mut failure = None;
+        let mut searched = Vec::new();
         for (name, space) in spaces {
             let erasures = Erasures::new(&space.name, &requests, &progress);
             // A node that is behind with an erasure would replace files that are already clean.
@@ -368,10 +385,11 @@ impl Exchanger {
                     generation,
                     name,
                     may_replace_others,
+                    has_restored: false,
                     problems: Vec::new(),
                     compared: store::Versions::default(),
                 };
-                shared_space.run(&erasures, &mut outcome)
+                shared_space.run(&erasures, &mut outcome, &mut searched)
             });
             if result.as_ref().is_err_and(Error::is_about_a_drop) {
                 continue;
@@ -381,6 +399,7 @@ impl Exchanger {
             failure = failure.or(result.err());
         }
 
+        self.record_heard(&searched);
         outcome.skipped = skipped_versions(&scan, &outcome);
         if failure.is_none() {
             let all_spaces = self.selects_all();

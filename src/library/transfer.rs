@@ -45,6 +45,12 @@ pub struct Loaded {
     /// Whether the dump's tombstones were left out, because the destination holds other data that
     /// they could delete. The trash is then missing, and engines can report removed patterns again.
     pub has_skipped_tombstones: bool,
+    /// The patterns that a restore has brought back although they were erased after the dump was
+    /// written. The store knows of an erasure for 90 days.
+    pub revived: BTreeSet<PatternId>,
+    /// Whether other erased data may be back too. The erasure of an assistant's fact names no
+    /// pattern, so neither a restore nor the repair of a damaged log can leave it out.
+    pub may_have_revived_others: bool,
 }
 
 impl Loaded {
@@ -57,6 +63,8 @@ impl Loaded {
             unknown_fields: BTreeSet::new(),
             edited: BTreeSet::new(),
             has_skipped_tombstones: false,
+            revived: BTreeSet::new(),
+            may_have_revived_others: false,
         }
     }
 }

@@ -33,7 +33,7 @@ pub use self::batch::Replicas;
 pub use self::changes::journal::Journal;
 pub use self::changes::spaces::JournalCursor;
 pub use self::changes::{Changes, Cursor};
-pub use self::damage::Damage;
+pub use self::damage::{Damage, Loss};
 #[cfg(feature = "internals")]
 pub use self::drops::changed_during_drop;
 pub use self::error::{Error, ErrorKind, ErrorReason, Result};

@@ -576,6 +576,7 @@ impl Store {
                 loaded.space
             ));
         }
+        warnings.extend(report.erasure_warnings());
         warnings.iter().try_for_each(|warning| warn(warning))?;
         if report.skipped_pins > 0 {
             warn("some pins are only in the dump: pass `restore=True` to add them")?;

@@ -2,6 +2,7 @@
 //!
 //! Each test runs twice, so that both versions play both roles.
 
+mod losses;
 mod tenants;
 
 use std::fs::{self, File};
@@ -653,39 +654,6 @@ fn files_that_both_versions_write_and_compact_belong_to_one_log() {
             assert!(!reader.store.join("log.stray").exists());
         }
     });
-}
-
-#[test]
-#[ignore = "needs an earlier version"]
-fn an_earlier_version_reads_a_loss_that_this_one_has_adopted() {
-    let folder = tempfile::tempdir().unwrap();
-    let [damaged, _] = both_versions(&folder.path().join("damaged"));
-    let [current, earlier] = both_versions(&folder.path().join("adopter"));
-    current.ok("cite kept ep-1");
-    for id in ["unlucky", "later"] {
-        damaged.ok(&format!("cite {id} ep-1"));
-    }
-    let file = &damaged.log_files()[0];
-    let mut bytes = fs::read(file).unwrap();
-    let at = bytes.windows(7).position(|word| word == b"unlucky");
-    bytes[at.unwrap()] ^= 1;
-    fs::write(file, bytes).unwrap();
-    fs::remove_dir_all(damaged.store.join("index")).unwrap();
-
-    let served = [damaged.serve(), current.serve()];
-    let ticket = damaged.ok(&format!("invite --address {}", served[0].address()));
-    current.run(&format!("join {} --yes", ticket.trim()));
-    until("the loss is adopted", || current.has("later"));
-    drop(served);
-    current.run("repair");
-
-    for _ in ["from the index", "from the log"] {
-        let verdict = json(&String::from_utf8(earlier.run("--json verify").stdout).unwrap());
-        assert_eq!(verdict["damaged_records"], 0);
-        assert_eq!(verdict["lost"].as_array().unwrap().len(), 1);
-        assert!(earlier.has("kept") && earlier.has("later"));
-        fs::remove_dir_all(earlier.store.join("index")).unwrap();
-    }
 }
 
 #[test]

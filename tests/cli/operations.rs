@@ -27,7 +27,7 @@ use tempfile::TempDir;
 
 use super::documentation::shell;
 use super::monitoring::get;
-use super::{LIMIT, SERVE, Served, fails, json, ok, until};
+use super::{LIMIT, SERVE, Served, fails, json, ok, run, until};
 
 const PAGE: &str = include_str!("../../docs/operations/runbooks.md");
 /// Pages that have runbooks only in their first `##` section.
@@ -268,9 +268,13 @@ fn alerts(runbook: &mut Runbook) {
     first.start();
     runbook.run_with_code(1, &mut first);
     first.reports("are lost");
-    runbook.run_all(3, &mut first);
     second.start();
-    runbook.run_all(2, &mut first);
+    until("the machines are in sync", || {
+        run(&store, &["wait"]).status.success()
+    });
+    runbook.run(&mut first);
+    runbook.run_with_code(1, &mut first);
+    runbook.run_all(6, &mut first);
     ok(&store, &["get", "rain"]);
 
     runbook.run_all(13, &mut first);

@@ -9,6 +9,8 @@ mod claims;
 mod clock;
 pub mod clones;
 #[cfg(unix)]
+mod damaged_log;
+#[cfg(unix)]
 mod embedding_model;
 mod erase;
 mod file_sync;

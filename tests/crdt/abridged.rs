@@ -189,7 +189,7 @@ fn refusal(count: usize, forge: impl Fn(Vec<Piece>, usize) -> Response) -> (Stri
                 omitted += omitted_bytes;
                 Next::Wait
             }
-            Response::Unmatched(_) => break,
+            Response::Unmatched(_) if !all_pieces.is_empty() => break,
             response => link.client.receive(&mut client, response).unwrap(),
         };
     }

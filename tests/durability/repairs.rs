@@ -119,15 +119,14 @@ fn writes_after_the_damage_do_not_keep_a_peer_from_repairing_it() {
     let directory = tempfile::tempdir().unwrap();
     let (mut damaged, [mut stale, mut healthy]) = lose_a_removal(directory.path(), false);
     damaged.pull_from(&mut stale).unwrap();
-    damaged.pull_from(&mut healthy).unwrap();
     assert_eq!(
         damaged.lost().len(),
         1,
         "a peer that is behind ends no repair"
     );
 
-    healthy.pull_from(&mut damaged).unwrap();
     damaged.pull_from(&mut healthy).unwrap();
+    healthy.pull_from(&mut damaged).unwrap();
     assert_eq!((healthy.len(), healthy.lost().len()), (2, 0));
     assert_eq!(damaged.root().unwrap(), healthy.root().unwrap());
 }

@@ -124,7 +124,7 @@ fn a_catch_up_must_refetch_patterns_changed_on_the_peer() {
             ),
             (0, Pull { node: 0, peer: 1 }),
             (
-                6,
+                8,
                 Observe {
                     node: 1,
                     pattern: 0,
@@ -168,7 +168,7 @@ fn a_catch_up_must_refetch_patterns_changed_locally() {
             ),
             (0, Pull { node: 1, peer: 0 }),
             (
-                4,
+                6,
                 Gossip {
                     node: 2,
                     peer: 1,

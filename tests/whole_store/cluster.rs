@@ -19,7 +19,7 @@ use super::checks::{
     check_reads, check_tenant, check_values, summary,
 };
 use super::node::{FAILING_READS_MAX, Node};
-use super::oracle::{Oracle, Promise, Promises, REMOVALS, Subject};
+use super::oracle::{Oracle, Promise, Promises, Subject};
 use super::plan::{Action, NODES, Step, TENANTS, TOPICS};
 use crate::support::files::{delete_path, log_files};
 
@@ -291,10 +291,6 @@ impl Cluster {
         self.has_damage = true;
         self.had_damage = true;
         self.promises[node].clear();
-
-        // A repair can undo a removal that some copy has not received.
-        let all: Vec<_> = (0..self.oracle.episodes.len()).collect();
-        self.oracle.waive(&REMOVALS, &all);
     }
 
     fn passes_verify(&self, node: usize) -> bool {
@@ -309,9 +305,6 @@ impl Cluster {
 
     /// Records what a successful call on `node` has promised.
     fn promise(&mut self, node: usize, promises: &[Promise], episodes: &[usize]) {
-        if self.has_damage {
-            self.oracle.waive(&REMOVALS, episodes);
-        }
         if self.is_sound(node) {
             let pairs = iproduct!(promises.iter().copied(), episodes.iter().copied());
             self.promises[node].extend(pairs);

@@ -2,9 +2,10 @@
 //! `compact`).
 
 pub mod load;
+mod losses;
 mod overwrite;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -227,25 +228,9 @@ pub fn repair(accept_loss: bool, cli: &Cli) -> Result<()> {
     let files = damaged_files(&store, cli)?;
     report(&store, &damage, &files, &[], cli)?;
     if !damage.lost.is_empty() {
-        settle_loss(&store, &damage, accept_loss, cli)?;
+        losses::settle(&store, &damage, accept_loss, cli)?;
     }
     ensure(files.is_empty(), "")
-}
-
-/// Marks the lost patterns as removed if the user accepts that, and fails otherwise.
-fn settle_loss(store: &Store, damage: &Damage, accept_loss: bool, cli: &Cli) -> Result<()> {
-    let hint = format!(
-        "restore the lost patterns from a peer or a backup. If neither has them, run `{}`, \
-         which removes them on all nodes",
-        command("repair --accept-loss", cli)
-    );
-    ensure(accept_loss, hint)?;
-    let spaces: BTreeSet<_> = damage.lost.iter().map(|(space, _)| space).collect();
-    for space in spaces {
-        store.maintenance().accept_loss(space)?;
-    }
-    say!("marked the lost patterns as removed");
-    Ok(())
 }
 
 /// Returns each damaged file next to the log, and what to do about it.

@@ -171,7 +171,15 @@ pub fn space_to_read(cli: &Cli) -> Result<Space> {
 
 /// Returns the selected space, creating it if it is missing.
 pub fn space_to_write(cli: &Cli, store: &Store) -> Result<Space> {
-    Ok(store.space(default_space(cli, store)?)?)
+    let space = store.space(default_space(cli, store)?)?;
+    if matches!(store.maintenance().losses(), Ok(losses) if losses.has_damaged_log(space.name())) {
+        let repair = cli.hint("repair");
+        say!(
+            "warning: the log of this store is damaged, so other nodes may refuse its changes until \
+             `{repair}` succeeds"
+        );
+    }
+    Ok(space)
 }
 
 /// Returns the space that an assistant writes to.

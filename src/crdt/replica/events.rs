@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::Applied;
 use super::error::{Result, unless_damaged};
-use super::state::{DAMAGED_LOG, Replica};
+use super::state::{DAMAGED_LOG, Replica, includes};
 use super::storage::{Position, Storage};
 use crate::model::codec::{
     EVENT_VERSIONS, FRAME_MAX, Malformed, Sequence, check_event, content_digest, encode,
@@ -75,10 +75,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// them under the unique ones.
     pub(super) fn is_log_complete_for(&self, versions: &Versions) -> bool {
         // Only events newer than the damage are certain to be in the log.
-        if self
-            .lost
-            .get(&DAMAGED_LOG)
-            .is_some_and(|lost| !lost.is_covered_by(versions))
+        if matches!(self.lost.get(&DAMAGED_LOG), Some(flag) if !includes(versions, &flag.versions))
         {
             return false;
         }

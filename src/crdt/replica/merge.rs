@@ -115,7 +115,12 @@ impl<S: Storage + ?Sized> Replica<S> {
         let Some(Record::CatchUp(catch_up)) = record.as_deref() else {
             // The record is damaged. A peer has to send the remaining states again.
             self.merge = None;
-            self.change_index(vec![IndexChange::Merge(None)])?;
+            let mut rows = vec![IndexChange::Merge(None)];
+            if self.has_damaged_log() {
+                // The doubt was narrowed on the assumption that this merge completes.
+                self.mark_log_damaged(Versions::new(), &mut rows);
+            }
+            self.change_index(rows)?;
             self.drop_fetched()?;
             return Ok(false);
         };
@@ -261,10 +266,12 @@ impl<S: Storage + ?Sized> Replica<S> {
             }
         };
 
-        if let Some(lost) = self.lost.get(&key)
-            && !includes(&catch_up.versions, &lost.versions)
-            && Rule::Superset.holds()
-        {
+        let stays_lost = match self.lost.get(&key) {
+            Some(lost) => !includes(&catch_up.versions, &lost.versions) && Rule::Superset.holds(),
+            None => false,
+        };
+        // No peer can get the missing events from a quarantined replica, which takes what it can.
+        if stays_lost && !self.has_damaged_log() {
             return self.merge_lost(key, catch_up, rows);
         }
 
@@ -284,10 +291,15 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.merge_entries(key, &mut entries, &theirs, catch_up);
         let stored = pattern.and_then(|pattern| Stored::new(&pattern, entries, contents));
         let lost = match &stored {
-            Some(stored) if self.lost.contains_key(&key) => stored.missing_contents(),
+            Some(stored) if self.lost.contains_key(&key) || self.has_damaged_log() => {
+                stored.missing_contents()
+            }
             _ => None,
         };
         self.set_pattern(key, stored, rows);
+        if stays_lost {
+            return self.merge_lost(key, catch_up, rows);
+        }
         self.set_lost(key, lost, rows);
         Ok(())
     }
@@ -306,7 +318,8 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
 
         // Lost entries were never removed here, so this replica must not claim to have seen them.
-        let was_lost = |dot: &Dot| Rule::Lost.holds() && lost.iter().any(|lost| lost.may_lack(dot));
+        // The catch-up has already dropped the entries that are beyond doubt.
+        let was_lost = |dot: &Dot| Rule::Lost.holds() && lost.iter().any(|lost| lost.spans(dot));
         entries.merge(
             theirs,
             |dot| self.has_applied(dot) && !was_lost(dot),
@@ -318,12 +331,14 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// that this replica is missing, the pattern becomes lost here too.
     fn merge_lost(&mut self, key: Key, catch_up: &CatchUp, rows: &mut Batch) -> Result<()> {
         let is_new = !includes(&self.versions, &catch_up.versions) && Rule::Report.holds();
-        if key == DAMAGED_LOG && !self.has_own_damage() {
-            if is_new {
-                self.adopt_damage_flag(&catch_up.versions, rows);
-            }
-        } else if is_new || self.has_lost_entries(&key) {
-            let versions = self.versions_after_merge(catch_up);
+        if !is_new && !self.has_lost_entries(&key) {
+            return Ok(());
+        }
+
+        let versions = self.versions_after_merge(catch_up);
+        if key == DAMAGED_LOG {
+            self.widen_doubt(versions, rows);
+        } else {
             let known = self.lost.get(&key).and_then(|lost| lost.pattern.clone());
             let stored = self.stored(&key)?.map(|stored| stored.pattern);
             let lost = self.lost_with_random_digest(known.or(stored), versions);

@@ -11,26 +11,25 @@
 //! Damage is detected when a record is read. While the index is intact, only a repair or a
 //! compaction marks patterns as lost, and a pull asks for a pattern only once it is marked.
 //!
-//! If the log is damaged and the index is gone, the damage flag `DAMAGED_LOG` makes the root differ
-//! from every healthy peer's, and merges restore missing entries. It stays until a merge with a
-//! peer that has all of this replica's events and no lost patterns. `repair/adoption.rs` describes
-//! its effect on peers.
+//! If the log is damaged and the index is gone, any pattern may be incomplete:
+//! `repair/damaged_log.rs` describes that case.
 
-pub(super) mod adoption;
+pub(super) mod damaged_log;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crdts::CvRDT;
-
 use super::error::{Result, unless_damaged};
 use super::rules::Rule;
-use super::state::{Batch, DAMAGED_LOG, Replica};
+use super::state::{Batch, Replica};
 use super::storage::{
     IndexChange, Lost, Places, Record, State, Storage, Stored, check_all_contents,
 };
-use crate::model::codec::{content_digest, entries_digest};
-use crate::model::{Content, Digest, Entries, Entry, Event, Key, PatternId, Versions};
+use crate::model::codec::{content_digest, digest, encode, entries_digest};
+use crate::model::{Content, Digest, Entries, Key, PatternId, Versions};
+
+/// Maximum number of lost patterns that one pull tries to restore.
+pub(super) const RESTORE_MAX: usize = 1024;
 
 impl<S: Storage + ?Sized> Replica<S> {
     /// Marks a pattern as lost: its stored entries cannot be read.
@@ -58,6 +57,20 @@ impl<S: Storage + ?Sized> Replica<S> {
         Ok(self.storage.sync_index()?)
     }
 
+    /// Identifies what this replica has lost, so that its store can record which peers it has asked
+    /// since. Returns `None` if nothing is lost, or more than one pull asks for.
+    pub fn loss_id(&self) -> Option<Digest> {
+        if !(1..=RESTORE_MAX).contains(&self.lost.len()) {
+            return None;
+        }
+        let digests: Vec<_> = self
+            .lost
+            .iter()
+            .map(|(key, lost)| (key, lost.digest))
+            .collect();
+        Some(digest(&encode(&digests)))
+    }
+
     /// Whether a pattern is lost, and some of its entries may be missing.
     pub(super) fn has_lost_entries(&self, key: &Key) -> bool {
         matches!(self.lost.get(key), Some(lost) if !lost.lacks_only_contents())
@@ -78,57 +91,6 @@ impl<S: Storage + ?Sized> Replica<S> {
             readable.extend(unless_damaged(one)?.unwrap_or_default());
         }
         Ok(readable)
-    }
-
-    /// Returns the removals that the log still has for each pattern, if the log is damaged. They
-    /// tell some removed entries from lost ones. Reads the whole log.
-    pub(super) fn logged_removals(&self) -> Result<BTreeMap<Key, Vec<Event>>> {
-        let mut removals: BTreeMap<Key, Vec<Event>> = BTreeMap::new();
-        if !self.has_damaged_log() {
-            return Ok(removals);
-        }
-        for record in self.records(self.storage.log_start(), self.storage.log_end()) {
-            if let Some(Record::Event { mut event, .. }) = record?.map(Arc::unwrap_or_clone)
-                && !event.removes.is_empty()
-            {
-                event.writes = Entry::default();
-                event.contents = Vec::new();
-                removals
-                    .entry(self.key(&event.pattern))
-                    .or_default()
-                    .push(event);
-            }
-        }
-        Ok(removals)
-    }
-
-    /// Whether any pattern may be incomplete, because the index was built from a damaged log.
-    pub fn has_damaged_log(&self) -> bool {
-        self.lost.contains_key(&DAMAGED_LOG)
-    }
-
-    /// Ends the repair of a damaged log after a merge with a state at `merged`, if that covers the
-    /// loss. This is for a peer that cannot receive the newer events while the repair lasts.
-    pub fn end_repair(&mut self, merged: &Versions) -> Result<()> {
-        self.merge_all()?;
-        if matches!(self.lost.get(&DAMAGED_LOG), Some(lost) if lost.is_covered_by(merged)) {
-            self.record(Record::Snapshot {
-                key: DAMAGED_LOG,
-                state: None,
-                lost: None,
-            })?;
-        }
-        Ok(())
-    }
-
-    /// Sets the damage flag, so that data missing locally is not mistaken for a removal. `versions`
-    /// has the events whose effects may be missing.
-    pub(super) fn mark_log_damaged(&mut self, mut versions: Versions, rows: &mut Batch) {
-        if let Some(earlier) = self.lost.get(&DAMAGED_LOG) {
-            versions.merge(Versions::clone(&earlier.versions));
-        }
-        let lost = self.lost_with_random_digest(None, versions);
-        self.set_lost(DAMAGED_LOG, Some(lost), rows);
     }
 
     /// Marks a pattern as lost, or as restored.

@@ -118,9 +118,8 @@ impl<S: Storage + ?Sized> Replica<S> {
 
         // The damage flag changes how every pattern is merged, so a replay needs it before any
         // snapshot.
-        if rewrite.unselected.remove(&DAMAGED_LOG) {
-            self.write_snapshot(DAMAGED_LOG)?;
-        }
+        rewrite.unselected.remove(&DAMAGED_LOG);
+        self.copy_damage_flag()?;
         self.copy_fork_and_foreign_records()?;
 
         // An empty list of hashes would mark its actor as foreign.

@@ -125,6 +125,7 @@ impl<S: Storage> Replica<S> {
             digests: self.digests.clone(),
             is_fast_path: self.is_fast_path,
             lost: self.lost.clone(),
+            erased: self.erased.clone(),
             merge: self.merge,
             merge_record: None,
             fetched: self.fetched.clone(),

@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use itertools::Itertools;
 
 use super::digests::Digests;
+use super::erased::Erased;
 use super::error::{Error, Result, unless_damaged};
 use super::pull::message::VersionRow;
 use super::storage::{
@@ -38,7 +39,7 @@ pub(super) type Batch = Vec<IndexChange>;
 /// The damage flag, which is a reserved key in the set of lost patterns. Its presence means that
 /// log records were unreadable when the index was built, so any pattern may be incomplete. It is
 /// the highest key, so a merge clears it only after all real patterns.
-pub(super) const DAMAGED_LOG: Key = Digest([0xff; 16]);
+pub const DAMAGED_LOG: Key = Digest([0xff; 16]);
 
 /// This node's replica of one space.
 pub struct Replica<S: ?Sized> {
@@ -56,6 +57,8 @@ pub struct Replica<S: ?Sized> {
     /// See [`Loaded::is_fast_path`](super::Loaded::is_fast_path).
     pub(super) is_fast_path: bool,
     pub(super) lost: BTreeMap<Key, Lost>,
+    /// See [`Replica::set_erased`].
+    pub(super) erased: Option<Vec<Erased>>,
     pub(super) merge: Option<Merge>,
     /// Cached `CatchUp` record of the merge in progress, which can be large.
     pub(super) merge_record: Option<Arc<Record>>,
@@ -111,6 +114,7 @@ impl<S: Storage> Replica<S> {
             digests,
             is_fast_path: loaded.is_fast_path,
             lost: loaded.lost,
+            erased: None,
             merge: loaded.merge,
             merge_record: None,
             fetched: loaded.fetched,

@@ -256,8 +256,8 @@ pub struct Lost {
     /// Its digest in the tree. Any state with this digest restores it. If the pattern has changed
     /// since it was lost, this is a random value, which no state has.
     pub digest: Digest,
-    /// The events that are not in doubt, if the damage flag was adopted from a peer: see
-    /// `repair/adoption.rs`. Stored after the row or record, where earlier versions ignore it.
+    /// For the damage flag, the events that healthy peers have put beyond doubt: see
+    /// `repair/damaged_log.rs`. It is stored after the row or record, so that the format stays.
     #[serde(skip)]
     pub intact: Option<Arc<Versions>>,
 }

@@ -18,19 +18,19 @@ pub const ALL_PATTERNS: Key = Digest([0; 16]);
 const PAGE_BYTES: Position = 1024 * 1024;
 
 impl<S: Storage + ?Sized> Replica<S> {
-    /// Drops the parts of a peer's state that this replica has removed. A merge would ignore them,
-    /// so its result is the same.
+    /// Drops the parts of a peer's state that this replica has certainly removed, so that a
+    /// catch-up neither logs nor restores them.
     pub fn without_removed(&self, mut state: State) -> Result<State> {
         let key = self.key(&state.pattern);
-        if self.has_lost_entries(&key) || self.has_own_damage() {
+        if self.has_lost_entries(&key) {
             return Ok(state);
         }
 
         let own = self.entries_at(&key)?;
         let before = state.entries.contents();
-        let adopted = self.lost.get(&DAMAGED_LOG);
+        let flag = self.lost.get(&DAMAGED_LOG);
         state.entries.drop_removed(&own, |dot| {
-            self.has_applied(dot) && !adopted.is_some_and(|lost| lost.may_lack(dot))
+            self.has_applied(dot) && !matches!(flag, Some(flag) if flag.doubts(dot))
         });
 
         if state.entries.contents() != before {

@@ -64,6 +64,11 @@ impl<S: Storage + ?Sized> Replica<S> {
         now: u64,
         is_engine: bool,
     ) -> Result<Vec<Event>> {
+        if self.has_damaged_log() {
+            // The rest of a merge would take what this change removes for lost, and restore it.
+            self.merge_all()?;
+        }
+
         let pattern = change.pattern();
         let key = self.key(pattern);
         let is_lost = self.lost.contains_key(&key);

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use consilience_crdt::model::codec::{digest, encode};
 use consilience_crdt::model::{Change, Digest, Dot, Invalid, Key, PatternId, SpaceName, Versions};
-use consilience_crdt::replica::{ALL_PATTERNS, AnyReplica, Result};
+use consilience_crdt::replica::{ALL_PATTERNS, AnyReplica, Erased, ErasedPatterns, Result};
 use serde::{Deserialize, Serialize};
+
+use crate::tombstone::is_sentinel;
 
 /// How long a request is in force: 90 days. A node that is offline for longer is dropped from the
 /// roster anyway.
@@ -90,7 +92,7 @@ impl Erasure {
     }
 
     /// Whether this request is for all of `space`, or of the space whose feed keeps records there.
-    pub(super) fn covers_whole(&self, space: &SpaceName) -> bool {
+    pub(crate) fn covers_whole(&self, space: &SpaceName) -> bool {
         let mut names = [space.as_str()].into_iter().chain(space.feed_target());
         self.is_whole() && names.any(|name| self.keys.contains(&digest(name.as_bytes())))
     }
@@ -111,6 +113,32 @@ impl Erasure {
         let name = Self::space_digest(space);
         let mut events = self.events.iter().filter(|(named, _)| *named == name);
         events.any(|(_, dot)| versions.get(&dot.actor) < dot.counter)
+    }
+
+    /// Returns what a repair of `space` must not restore, or `None` if this request names nothing
+    /// there. A request for the history of a space names no pattern.
+    pub fn erased_in(&self, space: &SpaceName) -> Option<Erased> {
+        let name = Self::space_digest(space);
+        if !self.concerns(name) {
+            return None;
+        }
+
+        let patterns = if !self.is_whole() {
+            ErasedPatterns::Keys(self.keys.iter().copied().collect())
+        } else if space.is_of_removed() {
+            // The record of the erasure itself is among these.
+            ErasedPatterns::AllExcept(is_sentinel)
+        } else {
+            ErasedPatterns::AllExcept(|_| false)
+        };
+        let events = self.events.iter().filter(|(named, _)| *named == name);
+        let events = events.map(|(_, dot)| dot.clone()).collect();
+        Some(Erased { patterns, events })
+    }
+
+    /// Whether this request erases patterns of `space` without naming them, as that of a fact does.
+    pub fn is_anonymous_in(&self, space: &SpaceName) -> bool {
+        self.keys == [ALL_PATTERNS] && self.concerns(Self::space_digest(space))
     }
 
     /// Returns the keys of those requests that concern a space.

@@ -77,6 +77,17 @@ pub fn current<I: ErasureIo>(io: &mut I) -> Result<Vec<Erasure>, I::Error> {
     Ok(erasures.filter(|held| !held.is_expired(now)).collect())
 }
 
+/// Returns the requests in `replica`, which is that of the local space, without their times. It
+/// includes expired requests, and skips damaged ones.
+pub fn readable_in(replica: &AnyReplica) -> Vec<Erasure> {
+    let read = |key| {
+        let stored = replica.stored(&key).ok()??;
+        let episodes = stored.entries.into_episodes();
+        decode(&stored.pattern, 0, episodes.iter().map(EpisodeId::as_str))
+    };
+    replica.keys().filter_map(read).collect()
+}
+
 /// Reads all requests in the local space, including expired ones.
 pub fn read_held<I: ErasureIo>(io: &mut I) -> Result<BTreeMap<PatternId, Held>, I::Error> {
     let mut requests = BTreeMap::new();

@@ -2,13 +2,12 @@
 
 use std::io::{self, Read};
 
-use consilience_crdt::model::Versions;
+use consilience_crdt::model::{SpaceName, Versions};
 use consilience_crdt::replica::{self, BatchOutcome, VersionRow};
 
 use super::folder::{FileInfo, Folder, Name, Scan, SharedFile};
 use super::outcome::Exchanged;
 use super::protocol::{Erasures, ExchangeIo, Header, Kind, exchange};
-use crate::process::Call;
 use crate::store::{self, Space, Store};
 use crate::writer::{Error, ErrorKind, Result};
 
@@ -17,7 +16,7 @@ const BATCH_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 const CANNOT_APPLY: &str =
     "some files cannot be applied; another node will replace them at its next exchange";
-const NOT_RESTORED: &str = "some patterns are lost until another node has synced with this folder";
+const NOT_RESTORED: &str = "some patterns are lost until another node has synced with this folder: see `consilience repair`";
 const NOT_ARRIVED: &str = "some files depend on earlier files that have not arrived yet";
 
 /// Gives the exchange protocol access to one space and its files in the shared folder.
@@ -32,6 +31,8 @@ pub struct SharedSpace<'a> {
     pub may_replace_others: bool,
     /// The number of lost patterns when the exchange began.
     pub lost: usize,
+    /// Whether a snapshot was searched for the lost patterns.
+    pub has_restored: bool,
     pub problems: Vec<String>,
     /// The versions that the protocol last saw. It writes whatever the folder lacks of them.
     pub compared: store::Versions,
@@ -114,11 +115,7 @@ impl ExchangeIo for SharedSpace<'_> {
     }
 
     fn restore(&mut self, snapshot: &SharedFile) -> Result<()> {
-        // With more losses, the load may have restored those and not compared the whole space.
-        if self.apply_file(snapshot)?.is_some() && self.lost == 1 {
-            let merged = snapshot.header.until.versions();
-            self.space.call(|space| Call::end_repair(space, merged))?;
-        }
+        self.has_restored = self.apply_file(snapshot)?.is_some();
         Ok(())
     }
 
@@ -128,8 +125,14 @@ impl ExchangeIo for SharedSpace<'_> {
 }
 
 impl SharedSpace<'_> {
-    /// Exchanges this space and adds the results to `outcome`.
-    pub fn run(mut self, erasures: &Erasures, outcome: &mut Exchanged) -> Result<()> {
+    /// Exchanges this space and adds the results to `outcome`. Adds its name to `searched` if the
+    /// folder has given all that it has of the lost patterns, even if the exchange then fails.
+    pub fn run(
+        mut self,
+        erasures: &Erasures,
+        outcome: &mut Exchanged,
+        searched: &mut Vec<SpaceName>,
+    ) -> Result<()> {
         let folder = self.folder;
         let mut files = self
             .scan
@@ -144,7 +147,14 @@ impl SharedSpace<'_> {
             has_body && file.header.erasures.completed != erasures.completed
         });
 
-        let stats = exchange(&mut self, &mut files, erasures)?;
+        let has_no_data = files
+            .iter()
+            .all(|file| matches!(file.header.kind, Kind::Request(_)));
+        let stats = exchange(&mut self, &mut files, erasures);
+        if self.has_restored || self.lost > 0 && has_no_data {
+            searched.push(self.space.name.clone());
+        }
+        let stats = stats?;
         let has_losses = self.lost > 0 && {
             let mut spaces = self.store.status_without_roots()?.spaces.into_iter();
             spaces.any(|space| space.name == self.space.name && space.lost > 0)

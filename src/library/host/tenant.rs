@@ -162,18 +162,19 @@ impl Tenant {
     ///
     /// Returns `false` and logs a warning if the deletion cannot reach other nodes: **repeat the
     /// call on a node that has the tenant.** That happens if the tenant was dropped from this node,
-    /// or if this node is in a cluster and does not replicate the tenant. In the second case, the
-    /// deletion still applies here.
+    /// if this node is in a cluster and does not replicate the tenant, or if its log is damaged. In
+    /// the last two cases, the deletion still applies here.
     pub fn forget<E: AsRef<str>>(&self, episodes: impl IntoIterator<Item = E>) -> Result<bool> {
         let Space { store, name, .. } = &self.0.space;
         let citable = episodes
             .into_iter()
             .flat_map(|id| EpisodeId::new(id.as_ref()));
         self.write(|| {
-            if !store.maintenance().retract_episodes(name, citable)? {
+            let can_leave = store.maintenance().retract_episodes(name, citable)?;
+            self.0.feed.discard_cache();
+            if !can_leave {
                 return Ok(false);
             }
-            self.0.feed.discard_cache();
 
             let is_local = store.network(&NetworkCall::keeps_local(name.clone()))?;
             if is_local {

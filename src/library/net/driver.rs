@@ -174,8 +174,9 @@ impl Driver {
         let identity = files.identity()?;
         let id = identity.public().to_peer_id();
 
+        let directory = files.keyring.directory().map(Into::into);
         // The transport subscribes to commits, so no space that is created later goes unnoticed.
-        let transport = Transport::new(settings, identity, key.clone(), writer.clone())?;
+        let transport = Transport::new(settings, identity, key.clone(), writer.clone(), directory)?;
         let mut cursor = JournalCursor::default();
         let setup = Setup {
             id,

@@ -23,7 +23,7 @@ use super::request::{Query, Reply, Request};
 use super::resolver;
 use super::settings::{Settings, parse_address, parse_addresses};
 use crate::erasure::{self, Erasure};
-use crate::process::{Local, Network, NetworkCall, decode};
+use crate::process::{Decision, Local, Network, NetworkCall, decode};
 use crate::writer::{Error, ErrorKind, Result, Writer, lock};
 
 /// The driver answers most requests at once, unless the machine is overloaded.
@@ -210,7 +210,11 @@ impl Handle {
             NetworkCall::RotateKey => self.request(Request::RotateKey, CALL_TIMEOUT),
             NetworkCall::Forget(id) => command(Command::Forget(parse_peer(&id)?)),
             NetworkCall::Decide(id, decision) => {
-                command(Command::Decide(parse_peer(&id)?, decision))
+                let reply = command(Command::Decide(parse_peer(&id)?, decision))?;
+                if decision == Decision::Revoked {
+                    self.check_member_list()?;
+                }
+                Ok(reply)
             }
             NetworkCall::SetAdmission(admission) => command(Command::SetAdmission(admission)),
             NetworkCall::SetZone(zone) => command(Command::SetZone(zone)),
@@ -293,6 +297,17 @@ impl Handle {
             }
             Err(RecvTimeoutError::Disconnected) => Err(stopped()),
         }
+    }
+
+    /// Fails if healthy nodes may refuse the changes to this node's member list.
+    fn check_member_list(&self) -> Result<()> {
+        let list = self.request(Request::Query(Query::MemberList), CALL_TIMEOUT)?;
+        if self.writer.has_damaged_log(&decode(&list)?) {
+            let message = "the peer is revoked only on this node, whose log is damaged: repeat this \
+                           on a healthy node, and run `consilience repair` here";
+            return Err(Error::new(ErrorKind::Damaged, message));
+        }
+        Ok(())
     }
 
     /// Copies the local erasure requests to the member list. Runs on the calling thread, because it

@@ -26,6 +26,7 @@ mod tasks;
 mod tests;
 mod trace;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -98,6 +99,7 @@ impl Transport {
         identity: Keypair,
         key: ClusterKey,
         writer: Writer,
+        directory: Option<PathBuf>,
     ) -> Result<Self> {
         let keys = watch::Sender::new(Keys {
             current: key,
@@ -105,7 +107,10 @@ impl Transport {
         });
         let (report_sender, reports) = mpsc::channel(REPORTS_MAX);
         let (event_sender, events) = mpsc::unbounded_channel();
-        let shared = Shared::new(writer, event_sender.clone(), report_sender);
+        let shared = Shared {
+            directory,
+            ..Shared::new(writer, event_sender.clone(), report_sender)
+        };
         let meter = Meter::default();
         let swarm = swarm::build(
             settings,

@@ -30,7 +30,7 @@ use crate::deletion::{EngineWrites, Shows, SpaceErasure, continuations};
 use crate::erasure::{self, Erasure, Progress, Review};
 use crate::search::{PatternSelection, SearchHit};
 use crate::writer::{
-    Changes, Cursor, Damage, DumpChanges, DumpEnd, DumpStart, Latencies, Page, PastChange,
+    Changes, Cursor, Damage, DumpChanges, DumpEnd, DumpStart, Latencies, Loss, Page, PastChange,
     ReadMode, Reported, Result, SpaceReplica, Writes,
 };
 
@@ -346,9 +346,12 @@ calls! {
     known_damage = KnownDamage -> Vec<String>, Read, SHORT, encode, Nothing
         => writer.known_damage()?;
     has_damaged_log = HasDamagedLog(space: SpaceName) -> bool, Read, SHORT, encode, Nothing
-        => writer.inspect(&space, |replica| Ok(replica.has_damaged_log()))?;
+        => writer.has_damaged_log(&space);
+    /// Only earlier versions send this, after a load. The load now ends a repair by itself.
     end_repair = EndRepair(space: SpaceName, merged: Versions) -> (), Write, LONG, encode, Nothing
-        => writer.run(&space, move |replica| replica.end_repair(&merged))?;
+        => drop((space, merged));
+    losses = Losses -> BTreeMap<SpaceName, Loss>, Read, SHORT, encode_fields, Nothing
+        => writer.losses()?;
     start_dump = StartDump(space: SpaceName) -> DumpStart, Read, LONG, encode_fields, ids(space)
         => writer.start_dump(&space)?;
     /// Like `ChangesSince`, but does not need the log.

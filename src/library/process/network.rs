@@ -157,7 +157,7 @@ pub struct PeerStatus {
     pub traffic: Traffic,
     /// When the last message from the peer arrived.
     pub last_contact: Option<SystemTime>,
-    /// Why the last connection failed or ended, or which limit keeps spaces from syncing.
+    /// Why the last connection failed or ended, or which limit or damage keeps spaces from syncing.
     pub failure: Option<String>,
     // Responses from older processes omit the following fields.
     /// The number of completed pulls from the peer since the store was opened. A pull fetches the

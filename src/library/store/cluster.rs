@@ -275,6 +275,9 @@ impl Cluster<'_> {
     ///
     /// A peer that has the cluster key can rejoin under a new id. Only [`Cluster::rotate_key`]
     /// excludes it reliably.
+    ///
+    /// If the log of this node is damaged, the revocation applies here, and the call fails with
+    /// [`ErrorKind::Damaged`]: repeat it on a healthy node.
     pub fn revoke(&self, peer: &PeerId) -> Result<()> {
         self.store
             .network(&NetworkCall::decide(peer.to_string(), Decision::Revoked))
@@ -311,7 +314,7 @@ impl Cluster<'_> {
     ///
     /// The barrier restarts every 30 seconds, and then also covers the changes made since. Fails
     /// with [`ErrorKind::Timeout`] after `timeout`, which is also the result if a peer has reached
-    /// its limit on spaces.
+    /// its limit on spaces, or if a damaged log keeps changes from leaving a node.
     pub fn wait(&self, timeout: Duration) -> Result<()> {
         let start = Instant::now();
         loop {

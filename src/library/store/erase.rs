@@ -219,6 +219,11 @@ impl Space {
         self.wait_for_nodes(&requests, timeout, || self.has_any(ids))
     }
 
+    /// Whether the log of the tombstones is damaged, so that healthy nodes do not merge them.
+    pub(super) fn has_damaged_tombstones(&self) -> Result<bool> {
+        self.tombstone_space().call(Call::has_damaged_log)
+    }
+
     /// Waits until the connected nodes have completed the requests, or until `has_reappeared` finds
     /// that a concurrent write has brought a pattern back.
     fn wait_for_nodes(
@@ -227,10 +232,10 @@ impl Space {
         timeout: Duration,
         has_reappeared: impl Fn() -> Result<bool>,
     ) -> Result<Vec<ErasedNode>> {
-        if self.call(Call::has_damaged_log)? {
+        if self.call(Call::has_damaged_log)? || self.has_damaged_tombstones()? {
             let message = format!(
-                "space \"{}\" has lost patterns, and restoring them can undo this erasure: finish \
-                 the repair, and erase again",
+                "space \"{}\" has lost patterns, so this erasure may stay on this node or be undone: \
+                 repeat it on a healthy node, or finish `consilience repair` here and erase again",
                 self.name
             );
             return Err(Error::new(ErrorKind::Damaged, message));

@@ -2,6 +2,7 @@
 //!
 //! `replica/clones.rs` divides the existing opinions between the original and the clone.
 
+pub mod losses;
 mod opinions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,7 +66,9 @@ impl Maintenance<'_> {
     /// Rewrites the store without its damaged records, and reports the data that remains lost until
     /// a peer restores it. Blocks writes while it compares the index with the log.
     pub fn repair(&self) -> Result<Damage> {
-        self.store.call(&Call::repair())
+        let damage = self.store.call(&Call::repair())?;
+        self.forget_heard();
+        Ok(damage)
     }
 
     /// Repairs a store that cannot be opened because its `FORMAT` file is damaged or missing. Has
@@ -125,8 +128,10 @@ impl Maintenance<'_> {
     /// erased.
     ///
     /// Creates the space if it is missing. Returns `false` and changes nothing if it was dropped
-    /// from this node: repeat the call on a node that has it. Nodes of earlier versions only keep
-    /// their engines from citing the episodes.
+    /// from this node: repeat the call on a node that has it. Also returns `false` if the log of
+    /// its tombstones is damaged. The deletion then applies here, but may not leave this node before
+    /// its repair has ended. Nodes of earlier versions only keep their engines from citing the
+    /// episodes.
     pub fn retract_episodes<E: AsRef<str>>(
         &self,
         space: impl AsRef<str>,
@@ -142,6 +147,14 @@ impl Maintenance<'_> {
         };
         if !episodes.is_empty() {
             space.call(|space| Call::retract_episodes(space, episodes))?;
+        }
+        if space.has_damaged_tombstones()? {
+            tracing::warn!(
+                space = %space.name(),
+                "a deletion may stay on this node, whose log is damaged: repeat it on a healthy node, \
+                 and run `consilience repair` here"
+            );
+            return Ok(false);
         }
         Ok(true)
     }
@@ -169,11 +182,14 @@ impl Maintenance<'_> {
     /// Accepts the loss of a space's damaged patterns, keeping anything written to them since the
     /// damage.
     ///
-    /// If a peer or a backup may still have the patterns, sync with that peer or load the backup
-    /// first. Afterwards they count as removed, **also on the peers that still have them.**
+    /// Sync with every peer and folder first, and load any backup. Afterwards the lost patterns
+    /// count as removed, **also on the peers that still have them.** A pattern that such a peer has
+    /// removed can also come back there.
     pub fn accept_loss(&self, space: impl AsRef<str>) -> Result<()> {
         let space = SpaceName::new(space.as_ref())?;
-        self.store.call(&Call::accept_loss(space))
+        self.store.call(&Call::accept_loss(space))?;
+        self.forget_heard();
+        Ok(())
     }
 
     /// Returns, for each replica id, the number of patterns that have a confidence or a strength

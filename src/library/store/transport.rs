@@ -108,7 +108,13 @@ impl Space {
         let deadline = Instant::now() + LOAD_TIMEOUT;
         loop {
             match self.store.access().load(&self.name, peer)? {
-                Outcome::UpToDate { .. } | Outcome::Merging { .. } => return Ok(()),
+                Outcome::UpToDate { .. } | Outcome::Merging { .. } | Outcome::Quarantined => {
+                    return Ok(());
+                }
+                Outcome::PeerQuarantined => {
+                    let message = "cannot merge a replica whose log is damaged";
+                    return Err(Error::new(ErrorKind::Damaged, message));
+                }
                 // The store is catching up with a peer.
                 Outcome::Busy if Instant::now() < deadline => sleep(Duration::from_millis(50)),
                 Outcome::Busy => {

@@ -11,7 +11,7 @@ mod preview;
 use std::collections::BTreeSet;
 use std::io::BufRead;
 use std::mem;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use consilience_crdt::model::{Pattern, PatternId, SpaceName, Versions};
 use consilience_crdt::replica::Stored;
@@ -20,6 +20,7 @@ use super::Loaded;
 use super::parse::{Dump, read_all};
 use super::restore::Restorable;
 use super::spool::Spool;
+use crate::erasure::Erasure;
 use crate::process::Call;
 use crate::spaces::list_spaces;
 use crate::store::{self, Store};
@@ -48,7 +49,8 @@ impl Store {
 
     /// Restores the patterns, episodes and other values that were removed or erased after the dumps
     /// were written, and the belief threshold of each space that has none. Deleted episodes do not
-    /// return, and neither does anything that the tombstones in the input hide.
+    /// return, and neither does anything that the tombstones in the input hide. [`Loaded::revived`]
+    /// names the erased patterns that are back.
     ///
     /// Existing data is never replaced, and opinions keep their author and time. An engine can
     /// update its restored opinion. Restored data replicates to other nodes as new writes.
@@ -94,6 +96,7 @@ impl Store {
             units,
             others,
             spool: Arc::new(spool),
+            requests: OnceLock::new(),
             is_one_space: space.is_some(),
             is_one_backup,
             skips_settings: false,
@@ -148,6 +151,8 @@ pub struct Dumps<'a> {
     /// The settings, and the spaces that were not selected.
     others: Vec<Dump>,
     spool: Arc<Spool>,
+    /// The erasure requests of the store, once they have been read.
+    requests: OnceLock<Vec<Erasure>>,
     is_one_space: bool,
     is_one_backup: bool,
     skips_settings: bool,
@@ -236,20 +241,24 @@ impl Dumps<'_> {
     /// Completes [`Store::load`].
     pub fn load(mut self) -> Result<Vec<Loaded>> {
         let results = self.store_each(|dumps, unit| {
-            if dumps.is_one_space {
-                let has_skipped_tombstones = !dumps.take_tombstones(&unit)?;
-                let loaded = dumps.store.merge(unit.dump, &dumps.spool)?;
-                return Ok(Loaded {
-                    has_skipped_tombstones,
-                    ..loaded
-                });
-            }
+            // Only a repair takes back what a replica has removed.
+            let space = unit.dump.loaded.space.clone();
+            let is_repair = dumps.store.call(&Call::has_damaged_log(space))?;
+            let may_revive = is_repair && dumps.erased_since(&unit.dump)?.has_unnamed;
 
+            let mut has_skipped_tombstones = false;
+            if dumps.is_one_space {
+                has_skipped_tombstones = !dumps.take_tombstones(&unit)?;
+            }
             let loaded = dumps.store.merge(unit.dump, &dumps.spool)?;
-            if let Some(tombstones) = unit.tombstones {
+            if let Some(tombstones) = unit.tombstones.filter(|_| !dumps.is_one_space) {
                 dumps.store.merge(tombstones, &dumps.spool)?;
             }
-            Ok(loaded)
+            Ok(Loaded {
+                has_skipped_tombstones,
+                may_have_revived_others: may_revive && loaded.changed > 0,
+                ..loaded
+            })
         })?;
 
         for other in mem::take(&mut self.others) {
@@ -275,13 +284,20 @@ impl Dumps<'_> {
                 Some(_) => !has_skipped_tombstones,
                 None => !dump.has_engine_writes(),
             };
+            let erased = dumps.erased_since(dump)?;
             let loaded = if is_complete && restorable.can_recover()? {
                 restorable.recover()?
             } else {
                 restorable.restore(is_complete)?
             };
+
+            let has_changed = loaded.changed > 0;
+            let mut revived = erased.patterns;
+            revived.retain(|id| has_changed && !matches!(space.get(id), Ok(None)));
             Ok(Loaded {
                 has_skipped_tombstones,
+                revived,
+                may_have_revived_others: has_changed && erased.has_unnamed,
                 ..loaded
             })
         })

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::io;
 
 use consilience_crdt::model::codec::key;
-use consilience_crdt::model::{Key, PatternId, SpaceName};
-use consilience_crdt::replica::Excerpt;
+use consilience_crdt::model::{Digest, Key, PatternId, SpaceName};
+use consilience_crdt::replica::{DAMAGED_LOG, Excerpt};
 use serde::{Deserialize, Serialize};
 
 use super::error::Result;
@@ -17,6 +17,7 @@ use super::handle::Writer;
 use super::reads::estimated_size;
 use super::restrictions::unless_dropped;
 use crate::erasure;
+use crate::spaces::list_spaces;
 use crate::storage::{Detail, Reader, lock};
 use crate::tombstone::space_of;
 
@@ -47,6 +48,17 @@ impl Damage {
     }
 }
 
+/// What one space has lost.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Loss {
+    /// See [`Replica::loss_id`](consilience_crdt::replica::Replica::loss_id).
+    pub id: Option<Digest>,
+    /// See [`Writer::has_damaged_log`].
+    pub has_damaged_log: bool,
+    /// Whether the space has any events. Otherwise accepting the loss affects no other node.
+    pub has_events: bool,
+}
+
 impl Writer {
     /// Describes the damage to the log and to internal spaces that shows without reading them.
     pub fn known_damage(&self) -> Result<Vec<String>> {
@@ -54,6 +66,15 @@ impl Writer {
         let mut found = Vec::from_iter(of_log);
 
         let mut damaged = self.spaces_with_losses();
+        let is_replicated = |name: &&SpaceName| !name.is_local() && self.has_damaged_log(name);
+        let quarantined = list_spaces(damaged.iter().filter(is_replicated));
+        if !quarantined.is_empty() {
+            found.push(format!(
+                "until `consilience repair` succeeds, other nodes may refuse the changes to \
+                 {quarantined}"
+            ));
+        }
+
         damaged.retain(|name| name.is_hidden() || name.feed_target().is_some());
         let owners: BTreeMap<_, _> = if damaged.is_empty() {
             BTreeMap::new()
@@ -81,6 +102,29 @@ impl Writer {
     pub fn spaces_with_losses(&self) -> Vec<SpaceName> {
         let damaged = lock(&self.shared.spaces_with_losses);
         damaged.iter().cloned().collect()
+    }
+
+    /// Whether any pattern of a space may be incomplete, as of the last commit. Healthy nodes do
+    /// not merge the state of such a space.
+    pub fn has_damaged_log(&self, space: &SpaceName) -> bool {
+        matches!(self.space(space), Some(view) if view.lost.contains(&DAMAGED_LOG))
+    }
+
+    /// Describes the loss of each space that has one. Waits for the writer thread only if any has.
+    pub fn losses(&self) -> Result<BTreeMap<SpaceName, Loss>> {
+        let names = self.spaces_with_losses();
+        if names.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let losses = self.inspect_each(names, |name, replica| {
+            let loss = Loss {
+                id: replica.loss_id(),
+                has_damaged_log: replica.has_damaged_log(),
+                has_events: !replica.versions().is_empty(),
+            };
+            Ok((!replica.lost().is_empty()).then(|| (name.clone(), loss)))
+        })?;
+        Ok(losses.into_iter().flatten().collect())
     }
 
     /// Fails if a pattern refers to contents that the log never had. Reads only the index.

@@ -163,7 +163,9 @@ impl Writer {
     /// Like [`Writer::totals`], without the root.
     pub fn pattern_count(&self, space: &SpaceName) -> Result<usize> {
         self.commits()?;
-        Ok(self.existing(space)?.patterns)
+        // The damage flag is stored like a pattern.
+        let count = self.existing(space)?.patterns;
+        Ok(count.saturating_sub(usize::from(self.has_damaged_log(space))))
     }
 
     /// Returns the digest of each readable pattern.

@@ -9,6 +9,7 @@ pub(super) mod index_source;
 pub(super) mod job;
 pub(super) mod latencies;
 mod main_loop;
+mod repairs;
 mod rollback;
 mod scrub;
 mod start;
@@ -397,6 +398,7 @@ impl WriterThread {
             .iter()
             .map(|commit| commit.space.clone());
         let pending: BTreeSet<SpaceName> = pending.collect();
+        let mut changed = Vec::new();
         for name in std::mem::take(&mut self.touched_spaces) {
             let Some(replica) = self.replicas.get(&name) else {
                 continue;
@@ -458,7 +460,9 @@ impl WriterThread {
                 self.shared.note_change(&name, Some(view));
             }
             self.shared.watchers.wake(&name);
+            changed.extend(has_changed.then_some(name));
         }
+        self.share_erasures_with_damaged(&changed);
 
         if let Some(commits) = &mut *lock(&self.shared.commits) {
             *commits += 1;

@@ -11,7 +11,7 @@ use std::io::{BufRead, Write};
 
 use consilience::{
     BackupWriter, Deletion, Dumps, Loaded, NodeNames, Observation, PatternId, Space, SpaceName,
-    Store, Versions,
+    Store, Versions, list_spaces,
 };
 use itertools::Itertools;
 
@@ -273,6 +273,30 @@ impl<'a> Backup<'a> {
             restore_pins(self.store, pins)?;
         }
         Ok(report)
+    }
+}
+
+impl Report {
+    /// Returns a warning for each space in which erased data is back, or may be.
+    pub fn erasure_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for loaded in &self.spaces {
+            let space = &loaded.space;
+            if !loaded.revived.is_empty() {
+                let ids = list_spaces(loaded.revived.iter().map(|id| format!("\"{id}\"")));
+                warnings.push(format!(
+                    "patterns that were erased from \"{space}\" after this dump are back: {ids}. \
+                     Erase them again"
+                ));
+            }
+            if loaded.may_have_revived_others {
+                warnings.push(format!(
+                    "facts were erased from \"{space}\" after this dump, and may be back. Erase them \
+                     again"
+                ));
+            }
+        }
+        warnings
     }
 }
 

@@ -40,7 +40,7 @@ impl Cluster {
                 let outcome = pull(to, from, &space, usize::MAX)?;
                 // The repair of differing roots would hide a divergence.
                 assert!(self.had_damage || outcome != Outcome::Merging { was_damaged: true });
-                is_complete &= outcome != Outcome::Busy;
+                is_complete &= !matches!(outcome, Outcome::Busy | Outcome::PeerQuarantined);
             }
             if is_complete {
                 received.extend(self.oracle.replicated(&self.promises[peer], tenant));

@@ -237,6 +237,9 @@ fn load_backup(
         hidden = backup.dumps().hidden_confidences().unwrap_or(0);
     }
     let report = backup.load(options.restore)?;
+    for warning in report.erasure_warnings() {
+        say!("warning: {name}: {warning}");
+    }
     differences.finish(name)?;
     if hidden > 0 {
         say!(

@@ -286,8 +286,14 @@ pub fn admit(peers: Vec<String>, admission: Option<String>, cli: &Cli) -> Result
 pub fn revoke(peers: Vec<String>, cli: &Cli) -> Result<()> {
     let home = home::open(cli)?;
     let store = home.store();
-    for peer in connect_and_resolve(&home, peers)? {
-        store.cluster().revoke(&peer)?;
+    // A node with a damaged log applies each revocation before it fails.
+    let peers = connect_and_resolve(&home, peers)?;
+    let results: Vec<_> = peers
+        .iter()
+        .map(|peer| store.cluster().revoke(peer))
+        .collect();
+    for result in results {
+        result?;
     }
     print_membership(store, cli)?;
 

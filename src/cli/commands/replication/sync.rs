@@ -38,7 +38,19 @@ fn with_peer(address: String, timeout: u64, key: ClusterKey, cli: &Cli) -> Resul
     let fields = "peer_id=peer sent_bytes=bytes_sent received_bytes=bytes_received up_to_date";
     cli.block(fields, &row)?;
     report_local_spaces(&store)?;
-    ensure(synced.is_up_to_date, "")
+    if synced.is_up_to_date {
+        return Ok(());
+    }
+
+    let peers = store.cluster().peers().unwrap_or_default();
+    let peer = peers.into_iter().find(|peer| peer.id == synced.peer);
+    let cause = peer.and_then(|peer| peer.failure);
+    ensure(
+        false,
+        cause
+            .map(|cause| format!("not in sync with the peer: {cause}"))
+            .unwrap_or_default(),
+    )
 }
 
 /// Runs `sync` without an address. Fails if a remote does, or if nothing at all was reachable.

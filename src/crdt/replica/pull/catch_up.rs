@@ -21,8 +21,7 @@ use crdts::CmRDT;
 use super::abridged::{complete, id_bytes};
 use super::bitmap;
 use super::message::{
-    DoubtfulEvents, Listing, Next, Outcome, Protocol, Request, Response, UNEXPECTED, VersionRow,
-    digest_prefix,
+    Listing, Next, Outcome, Protocol, Request, Response, UNEXPECTED, VersionRow, digest_prefix,
 };
 use super::peer::{Peer, Received};
 use super::server::{CONTENTS_MAX, LIST_MAX, REPETITIONS_MAX, check_rows, descendants, take_list};
@@ -30,7 +29,7 @@ use crate::model::codec::{FRAME_MAX, content_digest};
 use crate::model::merkle::{Prefix, Tree};
 use crate::model::{Actor, Content, Digest, Dot, Event, Key, PatternId, Versions};
 use crate::replica::error::{Error, Result};
-use crate::replica::repair::adoption::MissedRemovals;
+use crate::replica::repair::damaged_log::Repair;
 use crate::replica::rules::Rule;
 use crate::replica::state::{AnyReplica, DAMAGED_LOG, includes};
 use crate::replica::storage::{CatchUp, EventHashes, Position, Record, State, Theirs};
@@ -49,7 +48,6 @@ type MissingContents = BTreeMap<Digest, PatternId>;
 pub(super) struct CatchUpClient {
     /// Prevents the replica from starting a second catch-up while this one exists.
     _lock: Arc<()>,
-    protocol: Protocol,
     /// The local Merkle tree at the start of the catch-up, overlaid with previously fetched states.
     tree: Tree,
     /// The peer detected silent corruption: equal version vectors but different roots.
@@ -79,12 +77,8 @@ pub(super) struct CatchUpClient {
     hashed: Versions,
     /// How many patterns the peer has reported as lost.
     lost: usize,
-    /// The removals that the repair of a damaged log must not undo.
-    logged_removals: BTreeMap<Key, Vec<Event>>,
-    /// Whether the peer has sent entries that this replica has removed.
-    has_sent_removed: bool,
-    /// The removed entries that the peer has sent, if this replica has the damage flag.
-    missed_removals: MissedRemovals,
+    /// Present if this replica has the damage flag.
+    repair: Option<Repair>,
     /// Actors whose history differs at the peer.
     forks: Vec<Actor>,
     result: CatchUp,
@@ -103,26 +97,34 @@ enum PendingRequest {
     /// `Finish`, which returns the peer's version vector with the matching states and hashes.
     #[default]
     Versions,
-    /// `Doubtful`, which follows a `Finish` if the peer has lost records.
-    Doubtful,
 }
 
 impl CatchUpClient {
-    pub fn new(replica: &mut AnyReplica, protocol: Protocol, is_damaged: bool) -> Result<Self> {
+    pub fn new(
+        replica: &mut AnyReplica,
+        protocol: Protocol,
+        is_damaged: bool,
+        is_peer_damaged: bool,
+    ) -> Result<Self> {
         debug_assert!(
             !replica.is_catching_up() && !replica.is_merging(),
             "one catch-up at a time"
         );
+        let repair = Repair::new(replica, is_peer_damaged);
+        if repair.is_some() {
+            // States from an earlier attempt may have entries that were removed or erased since.
+            replica.drop_fetched()?;
+        }
+
         let end = replica.storage.log_end();
         let lock = Arc::new(());
         replica.catch_up = Arc::downgrade(&lock);
         let mut client = Self {
             _lock: lock,
-            protocol,
             tree: replica.tree()?.clone(),
             is_damaged,
             may_abridge: protocol >= Protocol::V8 && !is_damaged && replica.lost.is_empty(),
-            logged_removals: replica.logged_removals()?,
+            repair,
             local_changes_since: end,
             requested_at: end,
             ..Self::default()
@@ -190,15 +192,7 @@ impl CatchUpClient {
                 self.may_abridge = false;
             }
             (PendingRequest::Versions, Response::Finished { has_lost_records }) => {
-                self.result.has_lost_records = has_lost_records;
-                if has_lost_records && self.protocol >= Protocol::V9 {
-                    self.requested = PendingRequest::Doubtful;
-                    return Ok(Next::Send(vec![Request::Doubtful]));
-                }
-                return self.record_result(replica, peer, None);
-            }
-            (PendingRequest::Doubtful, Response::Doubtful(events)) => {
-                return self.record_result(replica, peer, events.as_ref());
+                return self.finished(replica, peer, has_lost_records);
             }
             (PendingRequest::Versions, Response::Again(position)) => {
                 self.repetitions += 1;
@@ -457,28 +451,13 @@ impl CatchUpClient {
         // Removed entries may have been erased. A peer that reports damage has applied the same
         // removals, and the repair needs its whole state.
         if !self.is_damaged && Rule::SkipRemoved.holds() {
-            let is_known = state
-                .entries
-                .iter()
-                .any(|(dot, _)| replica.has_applied(dot));
-            let sent = is_known.then(|| state.entries.clone());
-            state = replica.without_removed(state)?;
-            self.has_sent_removed |= matches!(&sent, Some(sent) if *sent != state.entries);
             let key = replica.key(&pattern);
-            if let Some(events) = self.logged_removals.get(&key) {
-                for event in events {
-                    state.entries.apply_removals(event);
-                }
-                state.drop_unreferenced_contents();
-            }
-            if let Some(sent) = sent.filter(|_| replica.has_damaged_log()) {
-                let dots = sent.iter().map(|(dot, _)| dot.clone());
-                let removed: Vec<_> = dots
-                    .filter(|dot| state.entries.get(dot).is_none())
-                    .collect();
-                if !removed.is_empty() {
-                    self.missed_removals.insert(pattern.clone(), removed);
-                }
+            state = replica.without_removed(state)?;
+            if let Some(repair) = &mut self.repair {
+                let Some(filtered) = repair.filter(replica, state)? else {
+                    return Ok(());
+                };
+                state = filtered;
             }
             if state.entries.is_empty() {
                 self.result.patterns.insert(key, Theirs::Nothing);
@@ -560,14 +539,37 @@ impl CatchUpClient {
         Ok(())
     }
 
-    /// Commits the catch-up by writing the `CatchUp` record, which starts the merge. The peer read
-    /// its final states and its version vector atomically.
-    fn record_result(
+    /// Handles the end of the answer to `Finish`.
+    fn finished(
         &mut self,
         replica: &mut AnyReplica,
         peer: &mut Peer,
-        doubtful: Option<&DoubtfulEvents>,
+        has_lost_records: bool,
     ) -> Result<Next> {
+        // Either replica can have gained the damage flag since the catch-up began.
+        let is_peer_damaged =
+            has_lost_records || self.result.patterns.get(&DAMAGED_LOG) == Some(&Theirs::Lost);
+        match &mut self.repair {
+            None if replica.has_damaged_log() => return Ok(Next::Done(Outcome::Busy)),
+            None if is_peer_damaged => return Ok(Next::Done(Outcome::PeerQuarantined)),
+            None => {}
+            Some(repair) => {
+                if !repair.is_current(replica, is_peer_damaged) {
+                    return Ok(Next::Done(Outcome::Busy));
+                }
+                self.refetch
+                    .extend(repair.on_peer_versions(&self.result.versions));
+                if !self.refetch.is_empty() {
+                    return self.next_request(replica, peer);
+                }
+            }
+        }
+        self.record_result(replica, peer)
+    }
+
+    /// Commits the catch-up by writing the `CatchUp` record, which starts the merge. The peer read
+    /// its final states and its version vector atomically.
+    fn record_result(&mut self, replica: &mut AnyReplica, peer: &mut Peer) -> Result<Next> {
         // A failed write or a requested compaction may have discarded fetched states.
         let has_all_states = self
             .result
@@ -598,28 +600,10 @@ impl CatchUpClient {
             return self.next_request(replica, peer);
         }
 
-        let peer_has_all = includes(&self.result.versions, &replica.versions);
-        let mut answers = self.result.patterns.values();
-        let has_lost_patterns = answers.any(|theirs| matches!(theirs, Theirs::Lost));
-        match self.result.patterns.get(&DAMAGED_LOG) {
-            // Once this replica has the damage flag, the peer takes its removals for losses. The
-            // peer has to pull them first.
-            Some(Theirs::Lost) if self.has_sent_removed && !replica.has_damaged_log() => {
-                return Ok(Next::Done(Outcome::Busy));
-            }
-            // A peer that is behind may restore what has been removed since. The damage flag stays,
-            // so that this does not spread, and so that a peer with all events corrects it. A peer
-            // that has lost a pattern cannot tell what this replica is missing of it.
-            Some(Theirs::Nothing) if !peer_has_all || has_lost_patterns => {
-                self.result.patterns.remove(&DAMAGED_LOG);
-            }
-            _ => {}
-        }
-        if peer_has_all {
-            replica.retire_actor_if_behind(&self.result.versions);
-            replica.repeat_removals(std::mem::take(&mut self.missed_removals))?;
-        }
-
+        let narrowed = match &self.repair {
+            Some(repair) => repair.conclude(replica, &mut self.result),
+            None => None,
+        };
         let keeps_both = self.result.versions == replica.versions && !self.result.has_lost_records;
         if self.is_damaged && !keeps_both {
             // With different version vectors, a merge would treat the entries missing on the
@@ -627,15 +611,9 @@ impl CatchUpClient {
             return Ok(Next::Done(Outcome::Busy));
         }
 
-        let removed_by_peer = match doubtful {
-            Some(doubtful) => replica.removals_of_peer(&self.result, doubtful)?,
-            None => MissedRemovals::new(),
-        };
         peer.fetched_patterns += self.commit(replica, keeps_both)?;
-        if !removed_by_peer.is_empty() {
-            // The merge comes first, because it brings the entries that have replaced some of them.
-            replica.merge_all()?;
-            replica.write_removals(removed_by_peer)?;
+        if let Some(record) = narrowed {
+            replica.record(record)?;
         }
         Ok(Next::Done(Outcome::Merging {
             was_damaged: self.is_damaged,
@@ -698,20 +676,23 @@ impl CatchUpClient {
     }
 
     /// Whether `Finish` must be repeated because, while it was in flight, this replica applied an
-    /// event that the peer already had. A pattern that compared equal before may differ now.
+    /// event that the peer already had. A pattern that compared equal before may differ now. A
+    /// flagged replica also repeats it after a removal that the merge would undo.
     fn must_repeat(&self, replica: &AnyReplica) -> Result<bool> {
-        // A marked peer has judged by the earlier vector that its loss does not concern this one.
-        let relies_on_vector = !self.result.has_lost_records
-            && self.result.patterns.get(&DAMAGED_LOG) == Some(&Theirs::Lost);
+        let flag = replica.lost.get(&DAMAGED_LOG);
         for record in replica.records(self.requested_at, replica.storage.log_end()) {
             let is_missed = match record?.as_deref() {
-                Some(Record::Event {
-                    event: Event { dot, pattern, .. },
-                    ..
-                }) => {
-                    self.result.versions.get(&dot.actor) >= dot.counter
-                        && (relies_on_vector
-                            || !self.result.patterns.contains_key(&replica.key(pattern)))
+                Some(Record::Event { event, .. }) => {
+                    let Event { dot, removes, .. } = event;
+                    if self
+                        .result
+                        .patterns
+                        .contains_key(&replica.key(&event.pattern))
+                    {
+                        matches!(flag, Some(flag) if removes.keys().any(|dot| flag.spans(dot)))
+                    } else {
+                        self.result.versions.get(&dot.actor) >= dot.counter
+                    }
                 }
                 Some(Record::CatchUp(_)) | None => true,
                 _ => false,

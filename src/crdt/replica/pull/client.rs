@@ -11,7 +11,7 @@
 //!       -> Buckets -> Pull
 //! Pull  -> Equal                                    -> restore lost patterns -> Done
 //!       -> Events*, Done -> [Contents, pull again] -> restore lost patterns -> Done
-//!       -> CompareTrees -> see `catch_up.rs`         -> merge
+//!       -> CompareTrees -> Get(damage flag) -> see `catch_up.rs` -> merge
 //!       -> Forks or Busy                             -> pull again
 //! ```
 //!
@@ -30,10 +30,9 @@ use crate::model::codec::content_digest;
 use crate::model::{Content, Digest, Key, PatternId};
 use crate::replica::apply::{Applied, Verified};
 use crate::replica::error::{Error, Result};
+use crate::replica::repair::RESTORE_MAX;
 use crate::replica::state::{AnyReplica, DAMAGED_LOG};
 
-/// Maximum number of lost patterns that one pull tries to restore.
-const RESTORE_MAX: usize = 1024;
 /// The most pulls that carry a root after it was resumed and suspended again. Roots are compared
 /// only while no event is in flight, and each attempt hashes what has changed since the last.
 const ROOT_ATTEMPTS: u8 = 4;
@@ -62,6 +61,9 @@ pub struct Client {
     resumptions: Option<u64>,
     /// How many more pulls carry the root even if it is suspended.
     root_attempts: u8,
+    /// Whether this replica, whose log is damaged, has just merged the peer's state. The next pull
+    /// then ends without another catch-up.
+    has_merged: bool,
     /// The [generation](crate::replica::Storage::generation) of the replica that this client pulls
     /// into.
     generation: Option<u32>,
@@ -83,9 +85,25 @@ enum Stage {
         /// Whether the peer's state of some pattern differs from the lost one.
         has_diverged: bool,
     },
+    /// Waits to learn whether the peer has the damage flag, before a catch-up.
+    Probe {
+        reason: Reason,
+        is_peer_damaged: bool,
+    },
     CatchUp(Box<CatchUpClient>),
     /// The pull was abandoned, and the rest of the peer's responses are discarded.
     Ignore,
+}
+
+/// Why a pull falls back to a catch-up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reason {
+    /// The peer cannot send its changes as events.
+    MissingEvents,
+    /// The version vectors are equal, but the roots differ.
+    DifferentRoots,
+    /// This replica has all events of the peer, which may have what is lost here.
+    Losses { has_all: bool },
 }
 
 impl Client {
@@ -229,15 +247,20 @@ impl Client {
                     has_diverged,
                 },
                 Response::Unmatched(_),
-            ) => {
-                // Only a peer with all events of a lost pattern knows its current state. If the log
-                // was damaged and the extent of the loss is unknown, any peer can help.
-                if has_diverged && (has_all || replica.lost.contains_key(&DAMAGED_LOG)) {
-                    return self.catch_up(replica, false);
-                }
-                replica.forget_fetched()?;
-                Ok(Next::Done(Outcome::UpToDate { has_all }))
+            ) => self.end_restore(replica, has_all, has_diverged),
+            (Stage::Probe { reason, .. }, Response::Missing { lost, .. }) => {
+                Ok(self.wait(Stage::Probe {
+                    reason,
+                    is_peer_damaged: lost.contains(&DAMAGED_LOG),
+                }))
             }
+            (
+                Stage::Probe {
+                    reason,
+                    is_peer_damaged,
+                },
+                Response::Unmatched(_),
+            ) => self.catch_up(replica, reason, is_peer_damaged),
             (Stage::CatchUp(_), response)
                 if replica.is_merging() || replica.forks.len() > self.known_forks =>
             {
@@ -248,8 +271,12 @@ impl Client {
             }
             (Stage::CatchUp(mut catch_up), response) => {
                 let next = catch_up.receive(replica, response, &mut self.peer)?;
-                if !matches!(next, Next::Done(_)) {
-                    self.stage = Stage::CatchUp(catch_up);
+                match next {
+                    Next::Done(Outcome::Merging { .. }) => {
+                        self.has_merged = replica.has_damaged_log();
+                    }
+                    Next::Done(_) => {}
+                    Next::Send(_) | Next::Wait => self.stage = Stage::CatchUp(catch_up),
                 }
                 Ok(next)
             }
@@ -334,7 +361,10 @@ impl Client {
             Response::CompareTrees { is_damaged: true } if !replica.lost.is_empty() => {
                 self.request_lost(replica, true)
             }
-            Response::CompareTrees { is_damaged } => self.catch_up(replica, is_damaged),
+            Response::CompareTrees { is_damaged: true } => {
+                Ok(self.probe(replica, Reason::DifferentRoots))
+            }
+            Response::CompareTrees { .. } => Ok(self.probe(replica, Reason::MissingEvents)),
             _ => Err(UNEXPECTED),
         }
     }
@@ -381,7 +411,7 @@ impl Client {
         } else {
             // The peer has since removed the description, or not everything fit in the response. A
             // catch-up transfers states, which do not depend on removed contents.
-            self.catch_up(replica, false)
+            Ok(self.probe(replica, Reason::MissingEvents))
         }
     }
 
@@ -410,14 +440,69 @@ impl Client {
         Ok(Next::Send(vec![Request::Get(keys)]))
     }
 
-    fn catch_up(&mut self, replica: &mut AnyReplica, is_damaged: bool) -> Result<Next> {
+    /// Finishes a pull that has asked for lost patterns, or continues it with a catch-up.
+    fn end_restore(
+        &mut self,
+        replica: &mut AnyReplica,
+        has_all: bool,
+        has_diverged: bool,
+    ) -> Result<Next> {
+        // Only a peer with all events of a lost pattern knows its current state. If the log was
+        // damaged and the extent of the loss is unknown, any peer can help.
+        let has_merged = std::mem::take(&mut self.has_merged);
+        let can_help = if replica.has_damaged_log() {
+            !has_merged
+        } else {
+            has_diverged && has_all
+        };
+        if can_help {
+            return Ok(self.probe(replica, Reason::Losses { has_all }));
+        }
+
+        replica.forget_fetched()?;
+        if replica.has_damaged_log() && !has_all {
+            return Ok(Next::Done(Outcome::Quarantined));
+        }
+        Ok(Next::Done(Outcome::UpToDate { has_all }))
+    }
+
+    /// Asks whether the peer's log is damaged. Every version answers this request.
+    fn probe(&mut self, replica: &AnyReplica, reason: Reason) -> Next {
         self.needed.clear();
         self.peer.partial = None;
         if replica.is_merging() || replica.is_catching_up() {
+            return Next::Done(Outcome::Busy);
+        }
+
+        self.stage = Stage::Probe {
+            reason,
+            is_peer_damaged: false,
+        };
+        Next::Send(vec![Request::Get(vec![DAMAGED_LOG])])
+    }
+
+    /// Starts a catch-up, unless the peer is in quarantine: see `repair/damaged_log.rs`.
+    fn catch_up(
+        &mut self,
+        replica: &mut AnyReplica,
+        reason: Reason,
+        is_peer_damaged: bool,
+    ) -> Result<Next> {
+        if is_peer_damaged && !replica.has_damaged_log() {
+            return Ok(Next::Done(match reason {
+                Reason::Losses { has_all } => Outcome::UpToDate { has_all },
+                Reason::MissingEvents | Reason::DifferentRoots => Outcome::PeerQuarantined,
+            }));
+        }
+        // A pull from another peer may have repaired a difference of the roots by now.
+        let roots_differ = reason == Reason::DifferentRoots;
+        let is_outdated = roots_differ && replica.known_root() != self.root;
+        if replica.is_merging() || replica.is_catching_up() || is_outdated {
             return Ok(Next::Done(Outcome::Busy));
         }
 
-        let mut catch_up = Box::new(CatchUpClient::new(replica, self.protocol, is_damaged)?);
+        let catch_up = CatchUpClient::new(replica, self.protocol, roots_differ, is_peer_damaged)?;
+        let mut catch_up = Box::new(catch_up);
         let first = catch_up.start();
         self.stage = Stage::CatchUp(catch_up);
         if self.peer.knows_vector() {

@@ -35,7 +35,7 @@ pub enum Protocol {
     V7,
     /// Also checks, pulls without a root, and abridged states.
     V8,
-    /// Also the events that a peer with lost records doubts.
+    /// Also [`Request::Doubtful`].
     V9,
 }
 
@@ -139,8 +139,8 @@ pub enum Request {
         #[serde(default, skip_serializing_if = "Not::not")]
         may_abridge: bool,
     },
-    /// Asks which events the server doubted when it last answered `Finish`. Needs [`Protocol::V9`].
-    /// Response: `Doubtful`.
+    /// Asks which events a server with a damaged log doubts. Only earlier versions send this, because
+    /// they merge the state of such a server. Needs [`Protocol::V9`]. Response: `Doubtful`.
     #[serde(rename = "d")]
     Doubtful,
 }
@@ -266,9 +266,8 @@ pub enum Response {
     /// `Finish` with this position.
     #[serde(rename = "a")]
     Again(Position),
-    /// The events whose entries the server may have lost. It has removed any other entry that it
-    /// has applied and does not have. `None` puts all events in doubt, because the server's own log
-    /// is damaged, or the list would be too long for a message.
+    /// The events whose entries the server may have lost. This version always answers `None`, which
+    /// puts all events in doubt.
     #[serde(rename = "l")]
     Doubtful(Option<DoubtfulEvents>),
 }
@@ -342,4 +341,10 @@ pub enum Outcome {
     /// The pull should be retried later. One of the replicas is merging or catching up, compacted
     /// its log during the pull or found a fork, or some events could not be applied.
     Busy,
+    /// The peer's log is damaged, so its events were not fetched. They can be once its repair has
+    /// ended.
+    PeerQuarantined,
+    /// This replica has all events that the peer had, but its own log is damaged, and the peer lacks
+    /// some of its events. A healthy peer may refuse those until the repair has ended.
+    Quarantined,
 }

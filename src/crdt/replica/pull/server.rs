@@ -17,17 +17,15 @@ use crdts::CmRDT;
 
 use super::abridged::{abridge, id_bytes};
 use super::bitmap;
-use super::message::{
-    DoubtfulEvents, Listing, Next, Outcome, Piece, Request, Response, VersionRow, digest_prefix,
-};
+use super::message::{Listing, Next, Outcome, Piece, Request, Response, VersionRow, digest_prefix};
 use super::vector::Buckets;
 use crate::model::codec::{EVENT_MAX, FRAME_MAX, encode};
 use crate::model::merkle::Prefix;
 use crate::model::{Actor, Content, Digest, Dot, Entries, Hash4, Key, Versions};
 use crate::replica::error::{Error, Result, unless_damaged};
 use crate::replica::rules::Rule;
-use crate::replica::state::{AnyReplica, DAMAGED_LOG, includes};
-use crate::replica::storage::{EventHashes, Lost, Places, Position, Record, State, Stored};
+use crate::replica::state::{AnyReplica, includes};
+use crate::replica::storage::{EventHashes, Places, Position, Record, State, Stored};
 
 /// Limit on how many more rows a peer's version vector may have than the local one. That many rows
 /// take about 23 MB.
@@ -72,8 +70,6 @@ pub struct Server {
     pub(in crate::replica) unchecked: BTreeMap<Actor, Hash4>,
     /// The position of the last `Again`, and how many there were in a row.
     again: (Position, u32),
-    /// The answer to [`Request::Doubtful`], which must match the states of the last `Finish`.
-    doubtful: Option<DoubtfulEvents>,
     pending: PendingResponse,
     /// The [generation](crate::replica::Storage::generation) of the replica that this server reads
     /// from.
@@ -133,7 +129,7 @@ impl Server {
         let starts_pull = matches!(request, Request::Check { .. } | Request::Pull { .. });
         let last = match request {
             Request::Versions(_) => return Ok(()),
-            Request::Doubtful => Response::Doubtful(self.doubtful.take()),
+            Request::Doubtful => Response::Doubtful(None),
             // Some patterns are ahead of the version vector.
             _ if replica.is_merging() => Response::Busy,
             Request::Check { versions, root } => self.check(replica, versions, root)?,
@@ -365,9 +361,6 @@ impl Server {
         if !listings.is_sorted_by(|a, b| a.node < b.node && !a.node.is_prefix_of(&b.node)) {
             return Err(Error::Unexpected("a request for overlapping nodes"));
         }
-        // The damage flag is irrelevant to a client that has every event that may be lost here.
-        let lost = replica.lost.get(&DAMAGED_LOG);
-        let client_covers_loss = lost.is_some_and(|lost| lost.is_covered_by(&self.client));
 
         let mut unmatched = Vec::new();
         let mut index = 0;
@@ -389,10 +382,9 @@ impl Server {
             }
 
             let is_new = digests.is_empty();
-            let differs = |digest| !listed.contains(&digest_prefix(digest));
-            let wanted = own.iter().filter(|(key, digest)| {
-                differs(digest) && !(client_covers_loss && *key == DAMAGED_LOG)
-            });
+            let wanted = own
+                .iter()
+                .filter(|(_, digest)| !listed.contains(&digest_prefix(digest)));
             self.pending
                 .states
                 .extend(wanted.map(|(key, _)| RequestedState {
@@ -464,11 +456,9 @@ impl Server {
             }
         }
 
-        let damage_flag = replica.lost.get(&DAMAGED_LOG);
-        let has_lost_records = matches!(damage_flag, Some(lost) if lost.concerns(&self.client));
-        self.doubtful = damage_flag.and_then(Lost::bounded_doubt);
-        self.doubtful.take_if(|events| events.len() > LIST_MAX);
-        Ok(Response::Finished { has_lost_records })
+        Ok(Response::Finished {
+            has_lost_records: replica.has_damaged_log(),
+        })
     }
 
     /// Queues the state of a pattern for sending, and returns about how many bytes were read.

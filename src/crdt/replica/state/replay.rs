@@ -1,8 +1,8 @@
 //! Replays the log into the index, and works out what damaged records may have held.
 //!
 //! After damage, the version vector can cover events whose effects are missing. The damage flag
-//! `DAMAGED_LOG` lists those events. A peer that lacks any of them has to take the damage flag
-//! over, so it should list no more than necessary.
+//! lists those events. A peer that lacks any of them cannot sync from this replica until the repair
+//! has ended, so the flag should list no more than necessary.
 
 use std::io;
 

@@ -341,7 +341,10 @@ impl Node {
         self.barriers.resend_replies(&self.cluster, cx);
         for (peer, need) in self.barriers.advance(&self.cluster, &self.spaces, cx) {
             match need {
-                Need::Pull(space) => self.spaces.request_pull(peer, &space, cx.now.instant),
+                Need::Pull(space, since) => {
+                    self.spaces
+                        .request_pull_since(peer, &space, since, cx.now.instant);
+                }
                 Need::RunningPull => {}
                 Need::Poll => self.spaces.request_poll(&peer),
             }

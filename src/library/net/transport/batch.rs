@@ -12,9 +12,9 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use consilience_crdt::model::SpaceName;
 use consilience_crdt::model::codec::{FRAME_MAX, encode};
-use consilience_crdt::replica::{Client, Next, Request, Response, Verified};
+use consilience_crdt::model::{Digest, SpaceName};
+use consilience_crdt::replica::{Client, Next, Outcome, Request, Response, Verified};
 use itertools::Itertools;
 use libp2p::PeerId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -76,6 +76,8 @@ pub struct Pull {
     pub next: Next,
     /// Whether the replica has lost patterns, which a later pull may restore.
     pub is_damaged: bool,
+    /// The id of that loss, once the peer has sent all that it has of it.
+    pub heard_loss: Option<Digest>,
     pub trace: PullTrace,
     received_bytes: usize,
 }
@@ -93,6 +95,7 @@ impl Pull {
             next: trace.span().in_scope(|| client.pull(replica))?,
             client,
             is_damaged: false,
+            heard_loss: None,
             trace,
             received_bytes: 0,
         })
@@ -148,6 +151,10 @@ impl Pull {
             };
         }
         self.is_damaged = !replica.lost().is_empty();
+        // A peer that lacks some of this node's events may not have been able to restore a pattern.
+        if let Next::Done(Outcome::UpToDate { has_all: true } | Outcome::Quarantined) = self.next {
+            self.heard_loss = replica.loss_id();
+        }
         Ok(())
     }
 

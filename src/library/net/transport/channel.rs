@@ -4,6 +4,7 @@
 //! Semaphores in [`Shared`] bound the memory that all peers together can make this node use.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,6 +86,8 @@ impl From<replica::Error> for Fault {
 #[derive(Clone)]
 pub struct Shared {
     pub writer: Writer,
+    /// The store's directory, unless the store is in memory.
+    pub directory: Option<PathBuf>,
     pub events: EventSender,
     /// A bounded queue to the transport, which applies backpressure to peers.
     pub reports: mpsc::Sender<Event>,
@@ -106,6 +109,7 @@ impl Shared {
         let semaphore = |permits| Arc::new(Semaphore::new(permits));
         Self {
             writer,
+            directory: None,
             events,
             reports,
             offered: watch::Sender::default(),

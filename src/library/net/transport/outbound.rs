@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use consilience_crdt::model::SpaceName;
+use consilience_crdt::model::{Digest, SpaceName};
 use consilience_crdt::replica::{Client, Next, Outcome, Request};
 use futures::future::try_join;
 use futures::{AsyncReadExt, FutureExt};
@@ -20,7 +20,7 @@ use libp2p_stream::{Control, OpenStreamError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
-use tokio::task::yield_now;
+use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::{timeout, timeout_at};
 
 use super::batch::{Batch, Pull, Received, invalid_answer};
@@ -30,6 +30,7 @@ use super::channel::{
 use super::sync::PROTOCOLS;
 use super::tap::Tapped;
 use super::tap::activity::Activity;
+use crate::directory::{Heard, Source};
 use crate::net::proto::wire::{
     BATCH_BYTES, BATCH_SPACES_MAX, CHANGED_MAX, ControlMessage, OFFER_PAGE, StreamMessage,
     response_size,
@@ -81,6 +82,7 @@ pub async fn run(
                 is_aborted: inbox.is_aborted.clone(),
                 tracker: Tracker::default(),
                 catch_up: None,
+                heard_losses: Vec::new(),
             };
 
             if let Err(fault) = puller.run(&mut inbox).await {
@@ -142,6 +144,8 @@ struct Puller {
     /// catch-ups, and for fetching missing embeddings and lost patterns. Held until the running
     /// pulls end.
     catch_up: Option<OwnedSemaphorePermit>,
+    /// The losses that the peer has answered about since the last report.
+    heard_losses: Vec<(SpaceName, Digest)>,
 }
 
 impl Puller {
@@ -222,12 +226,25 @@ impl Puller {
                 self.catch_up = None;
                 self.activity.set_catching_up(false);
             }
+            self.record_heard().await;
             if let Some(pulled) = batch.take_report(self.peer) {
                 self.channel.shared.report(Input::Pulled(pulled)).await;
             }
             result?;
         }
         Ok(())
+    }
+
+    /// Saves which losses the peer has answered about, for `repair` to show.
+    async fn record_heard(&mut self) {
+        let losses = take(&mut self.heard_losses);
+        if !losses.is_empty()
+            && let Some(directory) = self.channel.shared.directory.clone()
+        {
+            let source = Source::Peer(self.peer.to_string());
+            // This fails only when the network is stopping.
+            let _ = spawn_blocking(move || Heard::record(&directory, source, &losses)).await;
+        }
     }
 
     /// Runs one round of a batch.
@@ -438,6 +455,8 @@ impl Puller {
             if pull.is_damaged {
                 self.tracker.mark_changed(pull.space.clone());
             }
+            let heard = pull.heard_loss.map(|loss| (pull.space.clone(), loss));
+            self.heard_losses.extend(heard);
             pull.trace.finish(outcome);
             batch.finish(pull.space, PullResult::Ended(outcome));
         }

@@ -88,6 +88,7 @@ impl Drop for PullTrace {
         let outcome = match self.outcome {
             Some(Outcome::UpToDate { .. } | Outcome::Merging { .. }) => "complete",
             Some(Outcome::Busy) => "busy",
+            Some(Outcome::Quarantined | Outcome::PeerQuarantined) => "quarantined",
             None => "interrupted",
         };
 

@@ -103,8 +103,6 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
         Call::KnownDamage => Reply::KnownDamage(Vec::new()),
         Call::StrayFiles => Reply::StrayFiles(Vec::new()),
         Call::HasDamagedLog(_) => Reply::HasDamagedLog(false),
-        // Such a lock holder ends a repair with any merge that covers the loss.
-        Call::EndRepair(..) => Reply::EndRepair(()),
         Call::StartDump(space) => Reply::StartDump(DumpStart {
             position: holder.call(&Call::end(space.clone()))?,
             generation: None,

@@ -1,9 +1,10 @@
-//! Finds the spaces of an input that the store has erased or dropped since.
+//! Finds the spaces and patterns of an input that the store has erased or dropped since.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use consilience_crdt::model::SpaceName;
 use consilience_crdt::model::codec::key;
+use consilience_crdt::model::{Key, PatternId, SpaceName};
+use consilience_crdt::replica::{ALL_PATTERNS, Stored};
 
 use super::{Dumps, Unit};
 use crate::erasure::{ErasedSpaces, Erasure};
@@ -21,13 +22,51 @@ pub enum Deletion {
     Dropped,
 }
 
+/// What has been erased from a space since it was dumped, other than the whole space.
+#[derive(Default)]
+pub(super) struct ErasedSince {
+    /// The patterns of the dump that a request names.
+    pub patterns: BTreeSet<PatternId>,
+    /// Whether a request names no pattern.
+    pub has_unnamed: bool,
+}
+
 impl Dumps<'_> {
     /// The erasure requests that are in force.
-    pub(super) fn requests(&self) -> Result<Vec<Erasure>> {
-        match self.store.erasures() {
-            Err(error) if error.is_unsupported() => Ok(Vec::new()),
-            requests => requests,
+    pub(super) fn requests(&self) -> Result<&[Erasure]> {
+        if let Some(requests) = self.requests.get() {
+            return Ok(requests);
         }
+        let requests = match self.store.erasures() {
+            Err(error) if error.is_unsupported() => Vec::new(),
+            requests => requests?,
+        };
+        Ok(self.requests.get_or_init(|| requests))
+    }
+
+    /// Finds the erasures whose events a dump lacks. Reads its ids if any of them names patterns.
+    pub(super) fn erased_since(&self, dump: &Dump) -> Result<ErasedSince> {
+        let mut erased = ErasedSince::default();
+        let Ok(from) = SpaceName::new(&dump.from) else {
+            return Ok(erased);
+        };
+
+        let mut keys = BTreeSet::<Key>::new();
+        for request in self.requests()? {
+            if request.has_events_after(&from, &dump.versions) && !request.covers_whole(&from) {
+                erased.has_unnamed |= request.is_anonymous_in(&from);
+                keys.extend(request.keys.iter().filter(|key| **key != ALL_PATTERNS));
+            }
+        }
+        if !keys.is_empty() {
+            for (at, _) in dump.patterns.values() {
+                let id = self.spool.get::<Stored>(*at)?.pattern;
+                if keys.contains(&key(&dump.from, &id)) {
+                    erased.patterns.insert(id);
+                }
+            }
+        }
+        Ok(erased)
     }
 
     /// Returns the spaces that were dropped from the store, or erased after they were dumped. An
@@ -43,7 +82,7 @@ impl Dumps<'_> {
             if self.store.check_not_dropping(to).is_err() {
                 deleted.insert(to.clone(), Deletion::Dropped);
             } else if let Ok(from) = SpaceName::new(&unit.dump.from)
-                && self.is_erased_since(&from, unit, &requests)?
+                && self.is_erased_since(&from, unit, requests)?
             {
                 deleted.insert(from, Deletion::Erased);
             }

@@ -22,7 +22,7 @@ impl Dumps<'_> {
         is_restore: bool,
         mut visit: impl FnMut(&Value) -> Result<(), E>,
     ) -> Result<(), E> {
-        let erased = ErasedSpaces::of(&self.requests()?);
+        let erased = ErasedSpaces::of(self.requests()?);
         let others = self.others.iter().filter(|dump| self.is_loaded(dump));
         for dump in self.units.iter().flat_map(Unit::dumps).chain(others) {
             let space = self.store.handle_of(dump.loaded.space.clone());

@@ -236,6 +236,15 @@ impl Link {
         state_file(&self.directory()).read().unwrap_or_default()
     }
 
+    /// Returns the directory in which a sync reads and writes the remote's files: the folder, or
+    /// the one that holds the checkout of a repository.
+    pub fn exchange_directory(&self) -> PathBuf {
+        match self.remote.location.folder() {
+            Some(folder) => folder.to_owned(),
+            None => self.directory(),
+        }
+    }
+
     pub(super) fn directory(&self) -> PathBuf {
         self.memory
             .directory

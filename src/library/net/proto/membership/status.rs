@@ -54,7 +54,7 @@ fn describe(node: &KnownNode<'_>, cluster: &Cluster, spaces: &Spaces, now: Now) 
         failure: if through_others {
             None
         } else {
-            spaces.limit_problem(node).or_else(|| peer.problem())
+            spaces.problem(node).or_else(|| peer.problem())
         },
         pulls: peer.pulls,
         comparing: peer.comparing,

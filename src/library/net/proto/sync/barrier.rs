@@ -119,7 +119,8 @@ struct Round {
 
 /// What a barrier needs in order to learn that a neighbor is in sync.
 pub enum Need {
-    Pull(SpaceName),
+    /// A pull that starts at this time or later.
+    Pull(SpaceName, Instant),
     /// The end of a pull that is recent enough. Requesting another would keep its space pending.
     RunningPull,
     Poll,
@@ -427,7 +428,7 @@ impl Barrier {
             if !self.is_in_sync(id, cluster, spaces) {
                 self.unsynced.insert(*id);
                 let name = name_or_id(&peer.name, id);
-                lagging.push(match spaces.limit_problem(&cluster.node(*id)) {
+                lagging.push(match spaces.problem(&cluster.node(*id)) {
                     Some(problem) => format!("{name} ({problem})"),
                     None => name,
                 });
@@ -539,7 +540,7 @@ impl Barrier {
                 if session.is_pulling_since(space, self.started) {
                     Need::RunningPull
                 } else {
-                    Need::Pull(space.clone())
+                    Need::Pull(space.clone(), self.started)
                 }
             };
             pulls.map(need).chain(poll)

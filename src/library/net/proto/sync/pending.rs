@@ -7,6 +7,16 @@ use consilience_crdt::model::SpaceName;
 
 use super::progress::Progress;
 
+/// A healthy replica does not merge a damaged one, so pulls cannot make them equal.
+#[derive(Clone, Copy)]
+pub struct Quarantine {
+    /// Whether the log of this node is damaged. Otherwise it is the neighbor's.
+    pub is_own: bool,
+    /// The number of consecutive pulls that have found this, and the start of the last.
+    pub pulls: u32,
+    pub found_at: Instant,
+}
+
 #[derive(Default)]
 pub struct Pending {
     pub progress: Progress,
@@ -16,8 +26,10 @@ pub struct Pending {
     pub check_due: Option<Instant>,
     /// Consecutive failed pulls.
     pub failures: u32,
-    /// The end of the backoff after a failure.
+    /// The end of the backoff after a failure, or after a catch-up that has not ended a repair.
     pub blocked_until: Option<Instant>,
+    /// Set if the last pull has found that a damaged log keeps the replicas apart.
+    pub quarantine: Option<Quarantine>,
     /// Whether the neighbor has seen that this node is behind. It may be waiting at a barrier, so a
     /// second pull shows it at once that the first has caught up.
     pub must_confirm: bool,

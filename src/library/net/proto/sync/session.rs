@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use consilience_crdt::model::SpaceName;
 use consilience_crdt::replica::Outcome;
 
-use super::pending::{Pending, PendingPulls};
+use super::pending::{Pending, PendingPulls, Quarantine};
 use super::progress::{Comparison, Progress};
 use crate::net::proto::backoff::{back_off, jitter};
 use crate::net::proto::input::PullResult;
@@ -130,6 +130,31 @@ impl Session {
     /// Makes a pull due at `latest` or earlier. It still waits for any backoff.
     pub fn request_pull(&mut self, space: &SpaceName, latest: Instant) {
         self.unsettle(space, |pending| pending.pull_by(latest));
+    }
+
+    /// Makes a pull due for a barrier that has started at `since`. A quarantine that was found
+    /// before that does not delay it, because the repair may have ended.
+    pub fn request_pull_since(&mut self, space: &SpaceName, since: Instant, now: Instant) {
+        self.unsettle(space, |pending| {
+            if matches!(pending.quarantine, Some(quarantine) if quarantine.found_at < since) {
+                pending.quarantine = None;
+                pending.blocked_until = None;
+            }
+            pending.pull_by(now);
+        });
+    }
+
+    /// Says whose damaged log keeps a space from syncing, if any does. The text names no space,
+    /// because barriers relay it to other nodes.
+    pub fn quarantine_problem(&self) -> Option<&'static str> {
+        let mut pending = self.pending.all().values();
+        let quarantine =
+            pending.find_map(|each| each.quarantine.filter(|_| !each.progress.is_equal()))?;
+        Some(if quarantine.is_own {
+            "it refuses the changes of this node, whose log is damaged: run `consilience repair`"
+        } else {
+            "its log is damaged, so its changes are refused: run `consilience repair` there"
+        })
     }
 
     pub fn request_poll(&mut self) {
@@ -310,14 +335,35 @@ impl Session {
             };
 
             pending.failures = 0;
-            if let Outcome::UpToDate { has_all } = outcome {
-                pending.progress.pulled(started, has_all);
-                if mem::take(&mut pending.must_confirm) {
-                    pending.pull_by(now);
+            match outcome {
+                Outcome::UpToDate { has_all } => {
+                    pending.quarantine = None;
+                    pending.progress.pulled(started, has_all);
+                    if mem::take(&mut pending.must_confirm) {
+                        pending.pull_by(now);
+                    }
+                    if has_all {
+                        return pending.next_pull().is_none();
+                    }
                 }
-                if has_all {
-                    return pending.next_pull().is_none();
+                Outcome::Quarantined | Outcome::PeerQuarantined => {
+                    let is_own = outcome == Outcome::Quarantined;
+                    let pulls = pending.quarantine.map_or(0, |earlier| earlier.pulls) + 1;
+                    pending.quarantine = Some(Quarantine {
+                        is_own,
+                        pulls,
+                        found_at: started,
+                    });
+                    let retry = now + back_off(pulls, random);
+                    pending.pull_by(retry);
+                    // A refusal is cheap, but each pull of a damaged replica is a catch-up.
+                    if is_own {
+                        pending.progress.pulled(started, false);
+                        pending.blocked_until = Some(retry);
+                    }
+                    return false;
                 }
+                Outcome::Merging { .. } | Outcome::Busy => {}
             }
             pending
                 .due

@@ -28,7 +28,7 @@ use super::session::{CHANGE_DELAY, CHECK_INTERVAL, Session, Urgency};
 use super::stored::Stored;
 use super::topics::{SUBSCRIBED_MAX, Subscription};
 use crate::net::proto::backoff::jitter;
-use crate::net::proto::cluster::Cluster;
+use crate::net::proto::cluster::{Cluster, KnownNode};
 use crate::net::proto::context::{Context, Safeguard};
 use crate::net::proto::input::{Polled, PullResult, Pulled, SpaceState, StoredSpaces, Transfer};
 use crate::net::proto::links::peer::GossipUse;
@@ -357,6 +357,25 @@ impl Spaces {
         }
     }
 
+    /// See [`Session::request_pull_since`].
+    pub fn request_pull_since(
+        &mut self,
+        peer: PeerId,
+        space: &SpaceName,
+        since: Instant,
+        now: Instant,
+    ) {
+        if let Some(session) = self.schedule.session_mut(&peer) {
+            session.request_pull_since(space, since, now);
+        }
+    }
+
+    /// Explains what keeps spaces from syncing with a neighbor: a limit, or a damaged log.
+    pub fn problem(&self, node: &KnownNode<'_>) -> Option<String> {
+        let quarantine = || Some(self.session(&node.id)?.quarantine_problem()?.into());
+        self.limit_problem(node).or_else(quarantine)
+    }
+
     /// Makes a poll due now.
     pub fn request_poll(&mut self, peer: &PeerId) {
         if let Some(session) = self.schedule.session_mut(peer) {
@@ -396,7 +415,9 @@ impl Spaces {
         state.comparing += pulled.comparing;
         for (space, result) in &pulled.results {
             match result {
-                PullResult::Ended(Outcome::UpToDate { .. }) => state.needs_upgrade = false,
+                PullResult::Ended(Outcome::UpToDate { .. } | Outcome::Quarantined) => {
+                    state.needs_upgrade = false;
+                }
                 PullResult::Ended(Outcome::Merging { was_damaged: true }) => {
                     tracing::error!(%space, %peer, "equal versions, but different patterns: repairing");
                 }

@@ -1,0 +1,89 @@
+//! The last step of `repair`: what to do about the patterns that are still lost.
+
+use std::collections::BTreeSet;
+
+use consilience::exchange::last_exchange;
+use consilience::{Damage, Store, list_spaces};
+use consilience_memory::remotes::{Link, Remotes};
+use consilience_memory::support::store::saved_peers;
+use itertools::Itertools;
+
+use crate::failure::{Result, ensure};
+use crate::options::Cli;
+use crate::stores::selected::command;
+use crate::ui::terminal::say;
+
+/// Marks the lost patterns as removed if the user accepts that, and fails otherwise.
+pub fn settle(store: &Store, damage: &Damage, accept_loss: bool, cli: &Cli) -> Result<()> {
+    let spaces: BTreeSet<_> = damage.lost.iter().map(|(space, _)| space).collect();
+
+    let unheard = unheard_sources(store, cli)?;
+    if !unheard.is_empty() {
+        say!(
+            "warning: since the damage, this node has not heard from {}. Accepting the loss now can \
+             delete what only they hold, and bring back what they have removed",
+            unheard.iter().join(", ")
+        );
+    }
+    let requests = store.erasures().unwrap_or_default();
+    let with_erased_facts = spaces
+        .iter()
+        .filter(|space| requests.iter().any(|each| each.is_anonymous_in(space)));
+    let with_erased_facts = list_spaces(with_erased_facts.filter(|space| !space.is_local()));
+    if !with_erased_facts.is_empty() {
+        say!(
+            "warning: a backup or an outdated peer can bring back facts that were erased from \
+             {with_erased_facts}. After the repair, erase again what has come back"
+        );
+    }
+
+    let hint = format!(
+        "restore the lost patterns from a peer or a backup. If neither has them, run `{}`, \
+         which removes them on all nodes",
+        command("repair --accept-loss", cli)
+    );
+    ensure(accept_loss, hint)?;
+    for space in spaces {
+        store.maintenance().accept_loss(space)?;
+    }
+    say!("marked the lost patterns as removed");
+    Ok(())
+}
+
+/// Names the peers and remotes that may have some of what is lost. Nobody counts as heard if a
+/// process of an earlier version has the store open.
+fn unheard_sources(store: &Store, cli: &Cli) -> Result<Vec<String>> {
+    let directory = cli.store()?;
+    let losses = store.maintenance().losses().ok();
+    let mut names = Vec::new();
+
+    for peer in saved_peers(directory) {
+        if !matches!(&losses, Some(losses) if losses.has_heard_peer(&peer.id)) {
+            let name = if peer.name.is_empty() {
+                peer.id
+            } else {
+                peer.name
+            };
+            names.push(format!("the peer {name}"));
+        }
+    }
+
+    let has_heard = |folder| matches!(&losses, Some(losses) if losses.has_heard_folder(folder));
+    // A damaged list of remotes must not stop the repair, which reports that file too.
+    let links = Remotes::of_store(store, directory, None)
+        .links()
+        .unwrap_or_default();
+    let folders: Vec<_> = links.iter().map(Link::exchange_directory).collect();
+    for (link, folder) in links.iter().zip(&folders) {
+        if !has_heard(Some(folder)) {
+            names.push(format!("the remote {}", link.remote().location));
+        }
+    }
+    let has_saved_folder = links
+        .iter()
+        .any(|link| link.remote().location.folder().is_some());
+    if last_exchange(directory).is_some() && !has_saved_folder && !has_heard(None) {
+        names.push("the folder of `exchange`".into());
+    }
+    Ok(names)
+}

@@ -1,0 +1,70 @@
+//! Tells whether accepting a store's losses can harm other nodes.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use consilience_crdt::model::{Digest, SpaceName};
+
+use super::Maintenance;
+use crate::directory::Heard;
+use crate::erasure;
+use crate::process::Call;
+use crate::writer::{Loss, Result};
+
+/// What a store has lost, and whom it has asked for it since.
+pub struct Losses {
+    spaces: BTreeMap<SpaceName, Loss>,
+    heard: Heard,
+}
+
+impl Losses {
+    /// Whether any pattern of `space` may be incomplete, so that healthy nodes do not merge it.
+    pub fn has_damaged_log(&self, space: &str) -> bool {
+        matches!(self.spaces.get(space), Some(loss) if loss.has_damaged_log)
+    }
+
+    /// Whether the peer with this id has sent what it has of all that is lost.
+    pub fn has_heard_peer(&self, id: &str) -> bool {
+        self.has_heard(|space, loss| self.heard.has_peer(id, space, loss), true)
+    }
+
+    /// Whether all that is lost was sought in a folder below `parent`, or in any if that is `None`.
+    pub fn has_heard_folder(&self, parent: Option<&Path>) -> bool {
+        self.has_heard(
+            |space, loss| self.heard.has_folder(parent, space, loss),
+            false,
+        )
+    }
+
+    /// Whether `has_answered` holds for each loss that concerns the source. Only peers replicate
+    /// the member list.
+    fn has_heard(&self, has_answered: impl Fn(&SpaceName, Digest) -> bool, is_peer: bool) -> bool {
+        self.spaces.iter().all(|(space, loss)| {
+            let is_member_list = space.is_membership_space() && *space != erasure::space();
+            let is_shared = !space.is_local() || space.is_of_removed() || is_peer && is_member_list;
+            !is_shared || !loss.has_events || loss.id.is_some_and(|id| has_answered(space, id))
+        })
+    }
+}
+
+#[doc(hidden)]
+impl Maintenance<'_> {
+    /// Returns what the store has lost. Fails if a process of an earlier version has it open.
+    pub fn losses(&self) -> Result<Losses> {
+        let spaces = self.store.call(&Call::losses())?;
+        let heard = match self.store.access().folder() {
+            Some(directory) if !spaces.is_empty() => Heard::read(&directory),
+            _ => Heard::default(),
+        };
+        Ok(Losses { spaces, heard })
+    }
+
+    /// Deletes the record of who was asked, if nothing is lost any more.
+    pub(super) fn forget_heard(&self) {
+        if let Some(directory) = self.store.access().folder()
+            && matches!(self.store.call(&Call::losses()), Ok(spaces) if spaces.is_empty())
+        {
+            Heard::clear(&directory);
+        }
+    }
+}

@@ -1,0 +1,436 @@
+//! A seeded model of a cluster in which one or two nodes lose records of their log, and their index.
+//!
+//! Two to four real stores write, remove, erase, compact, pull, share a folder and load old backups.
+//! An item is an episode that is written once. A node is **healthy** if its files were never
+//! damaged. If every loss is accepted only after its node has heard all peers and the folder:
+//!
+//! - no healthy node loses an item that nobody has removed;
+//! - no healthy node regains an item that was removed on a healthy node;
+//! - every item that has survived the losses reaches all nodes.
+//!
+//! In any case, no healthy node reports damage, and the nodes converge. After a single loss, a
+//! pattern stays erased if the damaged node still has the request.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use consilience::exchange::Exchanger;
+use consilience::testing::{self, finish_erasures};
+use consilience::{Observation, Space, SpaceName, Store};
+use consilience_crdt::model::codec::key;
+use consilience_crdt::replica::Outcome;
+use consilience_sim::Random;
+use itertools::{Itertools, iproduct};
+use tempfile::TempDir;
+
+use crate::support::files::{delete_path, log_files, use_small_log_files};
+use crate::support::{has_default_seeds, pattern, seeds};
+
+const SPACE: &str = "notes";
+/// The pattern that cites many items. Every other one has a single item, with the same id.
+const SHARED: &str = "shared";
+const STEPS: usize = 60;
+/// The steps before the first loss.
+const QUIET_STEPS: usize = 15;
+
+type Items = BTreeSet<String>;
+
+struct Node {
+    directory: PathBuf,
+    store: Store,
+    is_healthy: bool,
+    /// The items after the last step.
+    items: Items,
+    /// The removed items that the node has had, and has dropped.
+    dropped: Items,
+    /// The peers that a careful operator still lets the node pull from.
+    unheard: BTreeSet<usize>,
+}
+
+impl Node {
+    fn space(&self) -> Space {
+        self.store.space(SPACE).unwrap()
+    }
+
+    fn read_items(&self) -> Items {
+        let patterns = self.space().iter().flatten();
+        let episodes = patterns.flat_map(|pattern| pattern.episodes);
+        episodes.map(|episode| episode.to_string()).collect()
+    }
+
+    fn has_losses(&self) -> bool {
+        let spaces = self.store.status().unwrap().spaces;
+        spaces.iter().any(|space| space.lost > 0)
+    }
+
+    fn log_has_text_of(&self, item: &str) -> bool {
+        let files = log_files(&self.directory).into_iter().flat_map(fs::read);
+        let mut texts = files.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        texts.any(|text| text.contains(&format!("text of {item}.")))
+    }
+}
+
+struct Cluster {
+    random: Random,
+    nodes: Vec<Node>,
+    has_folder: bool,
+    is_hasty: bool,
+    /// Whether a loss was accepted before all peers and the folder were heard.
+    has_accepted_early: bool,
+    losses: usize,
+    writes: usize,
+    backups: Vec<Vec<u8>>,
+    /// The items that must reach all nodes, unless they are removed.
+    owed: Items,
+    removed: Items,
+    removed_on_healthy: Items,
+    erased: Items,
+    /// The erased items of which the first damaged node has the request, and no trace.
+    known_erased: Items,
+    counts: BTreeMap<&'static str, usize>,
+    root: TempDir,
+}
+
+impl Cluster {
+    fn new(seed: u64) -> Self {
+        use_small_log_files();
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir(root.path().join("folder")).unwrap();
+        fs::write(root.path().join("key"), "ab".repeat(32)).unwrap();
+
+        let mut random = Random::new(seed);
+        let node = |number| {
+            let directory = root.path().join(format!("node-{number}"));
+            let store = Store::open(&directory).unwrap();
+            store.space(SPACE).unwrap();
+            Node {
+                directory,
+                store,
+                is_healthy: true,
+                items: Items::new(),
+                dropped: Items::new(),
+                unheard: BTreeSet::new(),
+            }
+        };
+        Self {
+            nodes: (0..random.pick(&[2, 3, 3, 4])).map(node).collect(),
+            has_folder: random.percent(40),
+            is_hasty: random.percent(30),
+            random,
+            has_accepted_early: false,
+            losses: 0,
+            writes: 0,
+            backups: Vec::new(),
+            owed: Items::new(),
+            removed: Items::new(),
+            removed_on_healthy: Items::new(),
+            erased: Items::new(),
+            known_erased: Items::new(),
+            counts: BTreeMap::new(),
+            root,
+        }
+    }
+
+    fn count(&mut self, what: &'static str) {
+        *self.counts.entry(what).or_default() += 1;
+    }
+
+    fn step(&mut self, may_lose: bool) {
+        let [mut node, peer] = [(); 2].map(|()| self.random.below(self.nodes.len()));
+        if self.random.percent(30) {
+            node = self.nodes.iter().position(Node::has_losses).unwrap_or(node);
+        }
+        let is_damaged = self.nodes[node].has_losses();
+        match self.random.below(32) {
+            0..=4 => self.write(node),
+            5..=7 => self.remove(node),
+            8 | 22 => self.dump(node),
+            9 | 10 => {
+                println!("{node} compacts or repairs");
+                let maintenance = self.nodes[node].store.maintenance();
+                if maintenance.compact().is_err() {
+                    assert!(!self.nodes[node].is_healthy);
+                    maintenance.repair().unwrap();
+                }
+            }
+            11..=13 if self.has_folder => self.exchange(node),
+            14..=16 if may_lose => self.damage(node),
+            17..=19 if is_damaged && !self.backups.is_empty() => self.load(node),
+            20 | 21 if is_damaged && (self.is_hasty || self.has_heard_all(node)) => {
+                self.accept(node);
+            }
+            _ if node != peer => self.pull(node, peer),
+            _ => self.write(node),
+        }
+        self.check(node);
+    }
+
+    fn write(&mut self, node: usize) {
+        self.writes += 1;
+        let item = format!("item-{}", self.writes);
+        let observation = if self.random.percent(30) {
+            Observation::new(SHARED)
+        } else {
+            Observation::new(&item).text(format!("text of {item}{}", ".".repeat(1200)))
+        };
+        println!("{node} writes {item}");
+        let space = self.nodes[node].space();
+        space.observe(observation.episodes([&item])).unwrap();
+        self.owed.insert(item);
+    }
+
+    fn remove(&mut self, node: usize) {
+        let items = &self.nodes[node].items;
+        let Some(item) = items.iter().nth(self.random.below(items.len())).cloned() else {
+            return;
+        };
+        let space = self.nodes[node].space();
+        let result = if !matches!(space.get(&item), Ok(Some(_))) {
+            println!("{node} retracts {item}");
+            space.retract(SHARED, [&item]).map(drop)
+        } else if self.random.percent(50) {
+            println!("{node} removes {item}");
+            space.remove(&item).map(drop)
+        } else {
+            println!("{node} erases {item}");
+            self.erased.insert(item.clone());
+            space.erase([&item], Duration::ZERO).map(drop)
+        };
+
+        if self.nodes[node].is_healthy {
+            result.unwrap();
+            self.removed_on_healthy.insert(item.clone());
+        }
+        self.removed.insert(item);
+    }
+
+    fn dump(&mut self, node: usize) {
+        let mut backup = Vec::new();
+        match self.nodes[node].store.dump(&mut backup) {
+            Ok(()) => self.backups.push(backup),
+            Err(error) => assert!(!self.nodes[node].is_healthy, "{error}"),
+        }
+        println!("{node} dumps: {} backups", self.backups.len());
+    }
+
+    fn load(&mut self, node: usize) {
+        let number = self.random.below(self.backups.len());
+        println!("{node} loads backup {number}");
+        let mut backup = self.backups[number].as_slice();
+        self.nodes[node].store.load(&mut backup, None).unwrap();
+        self.count("loads");
+
+        // The runbook says to sync again after a load.
+        self.nodes[node].unheard = self.peers_of(node);
+        self.expect_pulls_from(node);
+    }
+
+    fn peers_of(&self, node: usize) -> BTreeSet<usize> {
+        (0..self.nodes.len()).filter(|peer| *peer != node).collect()
+    }
+
+    fn expect_pulls_from(&mut self, peer: usize) {
+        for node in self.peers_of(peer) {
+            self.nodes[node].unheard.insert(peer);
+        }
+    }
+
+    fn pull(&mut self, node: usize, peer: usize) {
+        let [to, from] = [node, peer].map(|node| &self.nodes[node].store);
+        // The requests of a damaged node can be unreadable.
+        to.add_erasures(from.erasures().unwrap_or_default())
+            .unwrap();
+        let space = SpaceName::new(SPACE).unwrap();
+        let outcome = testing::pull(to, from, &space, usize::MAX).unwrap();
+        println!("{node} pulls from {peer}: {outcome:?}");
+        match outcome {
+            Outcome::Busy => {}
+            Outcome::PeerQuarantined => self.count("refusals"),
+            _ => drop(self.nodes[node].unheard.remove(&peer)),
+        }
+    }
+
+    fn exchange(&mut self, node: usize) {
+        let [folder, key] = ["folder", "key"].map(|name| self.root.path().join(name));
+        let exchanger = Exchanger::new(&self.nodes[node].store, &folder, Some(&key), None);
+        let result = exchanger.unwrap().run().map(|outcome| outcome.problems);
+        println!("{node} exchanges: {result:?}");
+        assert!(result.is_ok() || !self.nodes[node].is_healthy);
+    }
+
+    /// Deletes a log file or flips a bit in one, and deletes the index.
+    fn damage(&mut self, number: usize) {
+        self.losses += 1;
+        let node = &mut self.nodes[number];
+        finish_erasures(&node.store).ok();
+        node.store.clone().close();
+        let files = log_files(&node.directory);
+        let choice = self.random.below(files.len());
+        let mut bytes = fs::read(&files[choice]).unwrap();
+        let length = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+        if self.random.percent(50) || length == 0 {
+            println!("{number} loses file {choice} of {}", files.len());
+            delete_path(&files[choice]);
+        } else {
+            println!(
+                "{number} loses a record in file {choice} of {}",
+                files.len()
+            );
+            bytes[self.random.below(length)] ^= 1;
+            fs::write(&files[choice], bytes).unwrap();
+        }
+        delete_path(&node.directory.join("index"));
+
+        node.store = Store::open(&node.directory).unwrap();
+        node.is_healthy = false;
+        node.items = node.read_items();
+        if self.random.percent(50) {
+            println!("{number} repairs");
+            node.store.maintenance().repair().unwrap();
+        }
+
+        self.owed = self
+            .nodes
+            .iter()
+            .flat_map(|node| node.items.clone())
+            .collect();
+        for peer in 0..self.nodes.len() {
+            self.expect_pulls_from(peer);
+        }
+        self.known_erased = self.find_known_erased(number);
+    }
+
+    fn find_known_erased(&self, damaged: usize) -> Items {
+        let node = &self.nodes[damaged];
+        let requests = node.store.erasures().unwrap_or_default();
+        let is_known = |item: &&String| {
+            let key = key(SPACE, &pattern(item));
+            let mut healthy = self.nodes.iter().filter(|node| node.is_healthy);
+            requests.iter().any(|request| request.keys.contains(&key))
+                && healthy.any(|node| node.dropped.contains(*item))
+                && node.dropped.contains(*item)
+                && !node.log_has_text_of(item)
+        };
+        let known = self.erased.iter().filter(is_known);
+        known.filter(|_| self.losses == 1).cloned().collect()
+    }
+
+    fn has_heard_all(&self, node: usize) -> bool {
+        let losses = self.nodes[node].store.maintenance().losses().unwrap();
+        self.nodes[node].unheard.is_empty() && (!self.has_folder || losses.has_heard_folder(None))
+    }
+
+    fn accept(&mut self, node: usize) {
+        let damage = self.nodes[node].store.maintenance().repair().unwrap();
+        let is_early = !self.has_heard_all(node);
+        println!("{node} accepts its loss, early: {is_early}, {damage:?}");
+        self.has_accepted_early |= is_early;
+        self.count(if is_early {
+            "early acceptances"
+        } else {
+            "careful acceptances"
+        });
+
+        let maintenance = self.nodes[node].store.maintenance();
+        for (space, _) in damage.lost {
+            maintenance.accept_loss(space).unwrap();
+        }
+    }
+
+    /// Checks how the last step has changed a node.
+    fn check(&mut self, number: usize) {
+        let node = &mut self.nodes[number];
+        let items = node.read_items();
+        let gone: Items = node.items.difference(&items).cloned().collect();
+        if items != node.items {
+            println!("  {number} has {}", items.iter().join(" "));
+        }
+
+        for item in self.known_erased.intersection(&node.dropped) {
+            assert!(!items.contains(item), "{number} has the erased {item}");
+            assert!(
+                node.is_healthy || !node.log_has_text_of(item),
+                "{number} logs {item}"
+            );
+        }
+        if node.is_healthy {
+            assert!(
+                !node.has_losses(),
+                "the healthy node {number} reports a loss"
+            );
+        }
+        if node.is_healthy && !self.has_accepted_early {
+            let lost = gone.difference(&self.removed).collect_vec();
+            assert!(lost.is_empty(), "the healthy node {number} loses {lost:?}");
+            let regained = items.intersection(&node.dropped);
+            let regained = regained.filter(|item| self.removed_on_healthy.contains(*item));
+            let regained = regained.collect_vec();
+            assert!(
+                regained.is_empty(),
+                "the healthy node {number} regains {regained:?}"
+            );
+        }
+
+        node.dropped
+            .extend(gone.intersection(&self.removed).cloned());
+        node.items = items;
+    }
+
+    fn sync_all(&mut self) {
+        let count = self.nodes.len();
+        for _ in 0..3 {
+            for (node, peer) in iproduct!(0..count, 0..count) {
+                if node != peer {
+                    self.pull(node, peer);
+                } else if self.has_folder {
+                    self.exchange(node);
+                }
+                self.check(node);
+            }
+        }
+    }
+
+    /// Follows the runbook on one damaged node after another, and checks the result.
+    fn finish(&mut self) {
+        self.sync_all();
+        while let Some(node) = self.nodes.iter().position(Node::has_losses) {
+            self.accept(node);
+            self.check(node);
+            self.sync_all();
+        }
+
+        let root = |node: &Node| node.space().replication().root().unwrap();
+        assert!(self.nodes.iter().map(root).all_equal(), "the nodes differ");
+        if !self.has_accepted_early {
+            let missing = &(&self.owed - &self.removed) - &self.nodes[0].items;
+            assert!(missing.is_empty(), "{missing:?} did not survive");
+            self.count("careful histories");
+        }
+        if !self.known_erased.is_empty() {
+            self.count("known erasures");
+        }
+    }
+}
+
+#[test]
+fn a_damaged_node_changes_no_healthy_one() {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for seed in seeds(12, 1_000) {
+        let mut cluster = Cluster::new(seed);
+        let losses = cluster.random.pick(&[1, 1, 2]);
+        for step in 0..STEPS {
+            cluster.step(step >= QUIET_STEPS && cluster.losses < losses);
+        }
+        cluster.finish();
+        for (what, count) in cluster.counts {
+            *counts.entry(what).or_default() += count;
+        }
+    }
+
+    println!("{counts:?}");
+    if has_default_seeds() {
+        assert_eq!(counts.len(), 6, "some case was never reached: {counts:?}");
+    }
+}

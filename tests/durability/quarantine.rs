@@ -1,0 +1,309 @@
+//! The rules for a replica with a damaged log, one case at a time. `damaged_nodes.rs` combines them.
+
+use std::sync::{Arc, Mutex};
+
+use consilience::storage::{
+    Disk, Files, MemoryIndex, SpaceReplica, SpaceStorage, TemporaryFiles, lock,
+};
+use consilience_crdt::model::{Change, ReplicaId, SpaceName};
+use consilience_crdt::replica::{
+    Client, Erased, ErasedPatterns, Next, Outcome, Protocol, Replica, Response, Server, Storage,
+};
+use consilience_sim::Random;
+
+use crate::support::{episodes, pattern};
+
+const DAMAGED: usize = 0;
+const REMOVER: usize = 1;
+const AWAY: usize = 2;
+const NODES: usize = 3;
+
+struct Node {
+    files: TemporaryFiles,
+    index: MemoryIndex,
+    disk: Arc<Mutex<Disk>>,
+    replica: SpaceReplica,
+}
+
+impl Node {
+    fn open(files: TemporaryFiles, index: MemoryIndex, seed: u64) -> Self {
+        let disk = Disk::open(Arc::new(files.clone()), Arc::new(index.clone())).unwrap();
+        let disk = Arc::new(Mutex::new(disk));
+        let storage = SpaceStorage::open(disk.clone(), &SpaceName::new("space").unwrap()).unwrap();
+        let mut random = Random::new(seed);
+        let random = Box::new(move || random.number());
+        let mut replica = Replica::open("space", ReplicaId(seed), storage, random).unwrap();
+        replica.merge_all().unwrap();
+        Self {
+            files,
+            index,
+            disk,
+            replica,
+        }
+    }
+
+    fn restart(&mut self, keeps_index: bool, seed: u64) {
+        lock(&self.disk).commit().unwrap();
+        if !keeps_index {
+            self.index = MemoryIndex::default();
+        }
+        *self = Self::open(self.files.clone(), self.index.clone(), seed);
+    }
+
+    fn cite(&mut self, id: &str) {
+        let change = Change::CiteMissing(pattern(id), episodes(&["episode"]));
+        self.replica.write(&change, 1).unwrap();
+    }
+
+    fn remove(&mut self, id: &str) {
+        self.replica.write(&Change::Remove(pattern(id)), 1).unwrap();
+    }
+
+    fn has(&self, id: &str) -> bool {
+        self.replica.get(&pattern(id)).unwrap().is_some()
+    }
+
+    fn seal(&self) -> u64 {
+        lock(&self.disk).seal_files().unwrap()
+    }
+
+    /// Writes the patterns `lost` and `unsent`, and loses the first along with the index.
+    fn lose_a_write(&mut self) {
+        let file = self.seal();
+        self.cite("lost");
+        self.seal();
+        self.cite("unsent");
+        self.seal();
+        self.files.delete(file).unwrap();
+        self.restart(false, 10);
+        assert!(self.replica.has_damaged_log());
+    }
+}
+
+fn pull(nodes: &mut [Node], to: usize, from: usize) -> Outcome {
+    let [to, from] = nodes.get_disjoint_mut([to, from]).unwrap();
+    to.replica.pull_from(&mut from.replica).unwrap()
+}
+
+/// Like [`pull`], but calls `before` with the client before it receives each response, and leaves
+/// the merge unfinished.
+fn pull_slowly(to: &mut Node, from: &mut Node, mut before: impl FnMut(&mut Node, &Response)) {
+    let mut client = Client::new(Protocol::V9);
+    let mut server = Server::default();
+    let mut next = client.pull(&to.replica).unwrap();
+    loop {
+        match next {
+            Next::Send(requests) => {
+                for request in requests {
+                    server.receive(&mut from.replica, request).unwrap();
+                }
+            }
+            Next::Wait => {}
+            Next::Done(_) => return,
+        }
+        let response = server.next(&from.replica).unwrap().unwrap();
+        before(to, &response);
+        next = client.receive(&mut to.replica, response).unwrap();
+    }
+}
+
+/// Returns nodes that all have the patterns `kept` and `removed`.
+fn cluster() -> Vec<Node> {
+    let new = |seed| Node::open(TemporaryFiles::default(), MemoryIndex::default(), seed);
+    let mut nodes: Vec<Node> = (1..).take(NODES).map(new).collect();
+    nodes[DAMAGED].cite("kept");
+    nodes[DAMAGED].cite("removed");
+    pull(&mut nodes, REMOVER, DAMAGED);
+    pull(&mut nodes, AWAY, DAMAGED);
+    nodes
+}
+
+/// Returns a cluster in which only `AWAY` still has the pattern `removed`, and no log has its
+/// removal. `DAMAGED` has then lost a write.
+fn cluster_after_a_removal() -> Vec<Node> {
+    let mut nodes = cluster();
+    nodes[REMOVER].remove("removed");
+    nodes[REMOVER].replica.rewrite_log().unwrap();
+    pull(&mut nodes, DAMAGED, REMOVER);
+    nodes[DAMAGED].replica.rewrite_log().unwrap();
+    nodes[DAMAGED].lose_a_write();
+    nodes
+}
+
+#[test]
+fn a_healthy_replica_logs_nothing_from_a_damaged_one_until_the_loss_is_accepted() {
+    let mut nodes = cluster_after_a_removal();
+    let end = nodes[AWAY].replica.storage().log_end();
+    assert_eq!(pull(&mut nodes, AWAY, DAMAGED), Outcome::PeerQuarantined);
+    assert_eq!(nodes[AWAY].replica.storage().log_end(), end);
+    assert!(nodes[AWAY].replica.lost().is_empty());
+
+    nodes[DAMAGED].replica.accept_loss().unwrap();
+    pull(&mut nodes, AWAY, DAMAGED);
+    assert!(nodes[AWAY].has("unsent") && nodes[AWAY].has("kept"));
+}
+
+#[test]
+fn damaged_replicas_pool_what_they_have() {
+    let mut nodes = cluster();
+    nodes[DAMAGED].lose_a_write();
+    let file = nodes[AWAY].seal();
+    nodes[AWAY].cite("only-there");
+    nodes[AWAY].seal();
+    let first = *nodes[AWAY].files.list().unwrap().keys().next().unwrap();
+    assert_ne!(first, file);
+    nodes[AWAY].files.delete(first).unwrap();
+    nodes[AWAY].restart(false, 11);
+    assert!(!nodes[AWAY].has("kept"));
+
+    pull(&mut nodes, DAMAGED, AWAY);
+    pull(&mut nodes, AWAY, DAMAGED);
+    for node in [&nodes[DAMAGED], &nodes[AWAY]] {
+        assert!(
+            ["kept", "unsent", "only-there"]
+                .iter()
+                .all(|id| node.has(id))
+        );
+        assert!(node.replica.has_damaged_log());
+    }
+}
+
+#[test]
+fn after_a_healthy_peer_a_stale_one_revives_nothing_also_after_a_restart_and_a_rewrite() {
+    let mut nodes = cluster_after_a_removal();
+    pull(&mut nodes, DAMAGED, AWAY);
+    assert!(nodes[DAMAGED].has("removed"), "it might have been lost");
+    pull(&mut nodes, DAMAGED, REMOVER);
+
+    for rewrites in [false, true] {
+        if rewrites {
+            nodes[DAMAGED].replica.rewrite_log().unwrap();
+        }
+        nodes[DAMAGED].restart(!rewrites, 11);
+        pull(&mut nodes, DAMAGED, AWAY);
+        assert!(nodes[DAMAGED].replica.has_damaged_log() && !nodes[DAMAGED].has("removed"));
+    }
+}
+
+#[test]
+fn new_damage_puts_the_events_of_healthy_peers_in_doubt_again() {
+    let mut nodes = cluster_after_a_removal();
+    pull(&mut nodes, DAMAGED, REMOVER);
+    let damaged = &mut nodes[DAMAGED];
+    damaged.replica.rewrite_log().unwrap();
+    damaged.seal();
+    damaged.cite("newest");
+    let first = *damaged.files.list().unwrap().keys().next().unwrap();
+    damaged.files.delete(first).unwrap();
+    damaged.restart(false, 11);
+    assert!(!damaged.has("kept"));
+
+    pull(&mut nodes, DAMAGED, REMOVER);
+    assert!(nodes[DAMAGED].has("kept"));
+}
+
+/// Returns a cluster in which `DAMAGED` has lost only events that both peers have.
+fn cluster_with_a_synced_loss() -> Vec<Node> {
+    let mut nodes = cluster();
+    let damaged = &mut nodes[DAMAGED];
+    damaged.seal();
+    damaged.cite("later");
+    let first = *damaged.files.list().unwrap().keys().next().unwrap();
+    pull(&mut nodes, REMOVER, DAMAGED);
+    pull(&mut nodes, AWAY, DAMAGED);
+    nodes[DAMAGED].files.delete(first).unwrap();
+    nodes[DAMAGED].restart(false, 10);
+    nodes[DAMAGED].replica.rewrite_log().unwrap();
+    nodes[DAMAGED].restart(true, 11);
+    assert!(nodes[DAMAGED].replica.has_damaged_log() && !nodes[DAMAGED].has("kept"));
+    nodes
+}
+
+#[test]
+fn a_peer_with_all_doubtful_events_ends_the_repair_and_then_gets_the_later_writes() {
+    let mut nodes = cluster_with_a_synced_loss();
+    nodes[DAMAGED].cite("unsent");
+    pull(&mut nodes, DAMAGED, AWAY);
+    assert!(nodes[DAMAGED].replica.lost().is_empty() && nodes[DAMAGED].has("kept"));
+
+    pull(&mut nodes, AWAY, DAMAGED);
+    assert!(nodes[AWAY].has("unsent"));
+}
+
+#[test]
+fn a_stale_peer_does_not_end_the_repair_once_a_later_removal_has_left_the_log() {
+    let mut nodes = cluster_with_a_synced_loss();
+    let removal = Change::Remove(pattern("removed"));
+    let events = nodes[REMOVER].replica.write(&removal, 1).unwrap();
+    nodes[DAMAGED].replica.apply(&events[0]).unwrap();
+    nodes[DAMAGED].replica.rewrite_log().unwrap();
+
+    pull(&mut nodes, DAMAGED, AWAY);
+    assert!(nodes[DAMAGED].replica.has_damaged_log());
+    pull(&mut nodes, DAMAGED, REMOVER);
+    assert!(nodes[DAMAGED].replica.lost().is_empty() && !nodes[DAMAGED].has("removed"));
+}
+
+#[test]
+fn a_removal_that_arrives_during_a_catch_up_is_not_undone() {
+    let mut nodes = cluster_with_a_synced_loss();
+    let removal = Change::Remove(pattern("removed"));
+    let events = nodes[REMOVER].replica.write(&removal, 1).unwrap();
+
+    let [damaged, away] = nodes.get_disjoint_mut([DAMAGED, AWAY]).unwrap();
+    pull_slowly(damaged, away, |damaged, response| {
+        if matches!(response, Response::Finished { .. }) {
+            damaged.replica.apply(&events[0]).unwrap();
+        }
+    });
+    damaged.replica.merge_all().unwrap();
+    assert!(damaged.has("kept") && !damaged.has("removed"));
+}
+
+#[test]
+fn a_removal_during_the_merge_of_a_repair_is_not_undone() {
+    let mut nodes = cluster();
+    let second = Change::CiteAgain(pattern("removed"), episodes(&["other"]));
+    nodes[AWAY].replica.write(&second, 1).unwrap();
+    nodes[AWAY].replica.rewrite_log().unwrap();
+    nodes[DAMAGED].lose_a_write();
+
+    let [damaged, away] = nodes.get_disjoint_mut([DAMAGED, AWAY]).unwrap();
+    pull_slowly(damaged, away, |_, _| {});
+    assert!(damaged.replica.is_merging());
+    let retraction = Change::Retract(pattern("removed"), episodes(&["episode"]));
+    damaged.replica.write(&retraction, 1).unwrap();
+    damaged.replica.merge_all().unwrap();
+    let left = damaged.replica.get(&pattern("removed")).unwrap().unwrap();
+    assert_eq!(left.episodes, episodes(&["other"]));
+}
+
+#[test]
+fn an_erased_pattern_returns_only_with_what_a_peer_has_kept_after_the_erasure() {
+    let mut nodes = cluster();
+    let concurrent = Change::CiteMissing(pattern("removed"), episodes(&["concurrent"]));
+    nodes[AWAY].replica.write(&concurrent, 1).unwrap();
+    let removal = Change::Remove(pattern("removed"));
+    let events = nodes[REMOVER].replica.write(&removal, 1).unwrap();
+    pull(&mut nodes, REMOVER, AWAY);
+    nodes[REMOVER].replica.rewrite_log().unwrap();
+    pull(&mut nodes, DAMAGED, REMOVER);
+
+    let damaged = &mut nodes[DAMAGED];
+    damaged.seal();
+    damaged.cite("unsent");
+    let first = *damaged.files.list().unwrap().keys().next().unwrap();
+    damaged.files.delete(first).unwrap();
+    damaged.restart(false, 10);
+    let key = damaged.replica.key(&pattern("removed"));
+    damaged.replica.set_erased(vec![Erased {
+        patterns: ErasedPatterns::Keys([key].into()),
+        events: vec![events[0].dot.clone()],
+    }]);
+
+    pull(&mut nodes, DAMAGED, AWAY);
+    assert!(nodes[DAMAGED].has("kept") && !nodes[DAMAGED].has("removed"));
+    pull(&mut nodes, DAMAGED, REMOVER);
+    let restored = nodes[DAMAGED].replica.get(&pattern("removed")).unwrap();
+    assert_eq!(restored.unwrap().episodes, episodes(&["concurrent"]));
+}

@@ -58,3 +58,30 @@ fn compact_names_the_date_before_it_empties_the_trash() {
     assert!(warns(a_year_ahead(&store)));
     assert!(!warns(a_year_ahead(&store)));
 }
+
+#[test]
+fn a_restore_skips_an_erased_tenant_after_its_request_has_expired() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    let backup = folder.path().join("backup.jsonl");
+    let backup = backup.to_str().unwrap();
+    for space in ["erased", "kept"] {
+        ok(&store, &["--space", space, "cite", "tea", "ep-1"]);
+    }
+    ok(&store, &["dump", "--all", "--output", backup]);
+    ok(&store, &["--space", "erased", "erase", "--all", "--yes"]);
+    ok(&store, &["--space", "kept", "remove", "tea"]);
+
+    let mut restore = a_year_ahead(&store);
+    let restored = restore
+        .args(["load", "--restore", backup])
+        .output()
+        .unwrap();
+    let messages = String::from_utf8(restored.stderr).unwrap();
+    assert!(
+        messages.contains("skipped the space \"erased\""),
+        "{messages}"
+    );
+    assert_eq!(ok(&store, &["--space", "erased", "--json", "ls"]), "");
+    ok(&store, &["--space", "kept", "get", "tea"]);
+}

@@ -211,6 +211,24 @@ fn a_missing_tail_marks_no_space_and_prevents_dumps_until_it_is_repaired() {
 }
 
 #[test]
+fn a_gap_whose_events_the_index_has_is_no_missing_tail() {
+    let (_root, [path, copy]) = directories();
+    write(&path, 0..6).close();
+    copy_path(&path, &copy);
+    write(&path, 6..7).close();
+    // The log now ends inside the last event of the index, and should reach beyond the index.
+    copy_path(&path.join("log/next"), &copy.join("log/next"));
+    let newest = log_files(&copy).pop().unwrap();
+    let bytes = fs::read(&newest).unwrap();
+    fs::write(&newest, &bytes[..bytes.len() - 1000]).unwrap();
+
+    let store = Store::open(&copy).unwrap();
+    assert_eq!(store.space("alder").unwrap().len(), Ok(6));
+    let lost = store.maintenance().verify().unwrap().lost;
+    assert!(lost.iter().any(|(_, id)| id.is_none()), "{lost:?}");
+}
+
+#[test]
 fn a_missing_file_of_snapshots_is_a_loss_although_it_has_no_events() {
     let (_root, [path, _]) = directories();
     write(&path, 0..12).maintenance().compact().unwrap();

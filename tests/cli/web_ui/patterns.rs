@@ -45,7 +45,7 @@ fn the_lists_of_patterns_leave_out_local_spaces_and_removed_patterns() {
 }
 
 #[test]
-#[ignore = "needs chromium"]
+#[ignore = "needs Chromium"]
 fn a_browser_shows_who_wrote_a_pattern() {
     let folder = tempfile::tempdir().unwrap();
     let [store, ..] = &three_writers(folder.path());
@@ -82,7 +82,7 @@ fn a_browser_shows_who_wrote_a_pattern() {
 }
 
 #[test]
-#[ignore = "needs chromium"]
+#[ignore = "needs Chromium"]
 fn a_browser_pages_through_1000_spaces_and_16000_episodes() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("store");

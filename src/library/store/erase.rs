@@ -221,7 +221,11 @@ impl Space {
 
     /// Whether the log of the tombstones is damaged, so that healthy nodes do not merge them.
     pub(super) fn has_damaged_tombstones(&self) -> Result<bool> {
-        self.tombstone_space().call(Call::has_damaged_log)
+        match self.tombstone_space().call(Call::has_damaged_log) {
+            // Only the lock holder of an earlier version fails for a missing space.
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+            result => result,
+        }
     }
 
     /// Waits until the connected nodes have completed the requests, or until `has_reappeared` finds

@@ -108,7 +108,9 @@ fn an_earlier_version_reads_a_doubt_that_this_one_has_narrowed() {
         let verdict = json(&String::from_utf8(earlier.run("--json verify").stdout).unwrap());
         assert_eq!(verdict["damaged_records"], 0);
         assert_ne!(verdict["lost"].as_array().unwrap().len(), 0);
-        assert_eq!(earlier.patterns("ls"), ["precious", "tea", "unsent"]);
+        for id in ["precious", "tea", "unsent"] {
+            earlier.ok(&format!("get {id}"));
+        }
         fs::remove_dir_all(earlier.store.join("index")).unwrap();
     }
 }

@@ -1,8 +1,9 @@
-//! A seeded model of a cluster in which one or two nodes lose records of their log, and their index.
+//! A seeded model of a cluster in which one or two nodes lose records of their log, and their
+//! index.
 //!
-//! Two to four real stores write, remove, erase, compact, pull, share a folder and load old backups.
-//! An item is an episode that is written once. A node is **healthy** if its files were never
-//! damaged. If every loss is accepted only after its node has heard all peers and the folder:
+//! Two to four real stores write, remove, erase, compact, pull, share a folder and load old
+//! backups. An item is an episode that is written once. A node is **healthy** if its files were
+//! never damaged. If every loss is accepted only after its node has heard all peers and the folder:
 //!
 //! - no healthy node loses an item that nobody has removed;
 //! - no healthy node regains an item that was removed on a healthy node;
@@ -392,8 +393,29 @@ impl Cluster {
         }
     }
 
+    /// Lets a damaged node hear each peer once and accept its loss, while the peers still differ.
+    fn accept_among_stale_peers(&mut self) {
+        let Some(node) = self.nodes.iter().position(Node::has_losses) else {
+            return;
+        };
+        self.nodes[node].store.maintenance().repair().unwrap();
+        let mut peers = self.peers_of(node).into_iter().collect_vec();
+        while !peers.is_empty() {
+            let peer = peers.swap_remove(self.random.below(peers.len()));
+            self.pull(node, peer);
+            self.check(node);
+        }
+        if self.nodes[node].has_losses() && self.has_heard_all(node) {
+            self.accept(node);
+            self.check(node);
+        }
+    }
+
     /// Follows the runbook on one damaged node after another, and checks the result.
     fn finish(&mut self) {
+        if self.random.percent(60) {
+            self.accept_among_stale_peers();
+        }
         self.sync_all();
         while let Some(node) = self.nodes.iter().position(Node::has_losses) {
             self.accept(node);

@@ -1,4 +1,5 @@
-//! The rules for a replica with a damaged log, one case at a time. `damaged_nodes.rs` combines them.
+//! The rules for a replica with a damaged log, one case at a time. `damaged_nodes.rs` combines
+//! them.
 
 use std::sync::{Arc, Mutex};
 
@@ -306,4 +307,21 @@ fn an_erased_pattern_returns_only_with_what_a_peer_has_kept_after_the_erasure() 
     pull(&mut nodes, DAMAGED, REMOVER);
     let restored = nodes[DAMAGED].replica.get(&pattern("removed")).unwrap();
     assert_eq!(restored.unwrap().episodes, episodes(&["concurrent"]));
+}
+
+#[test]
+fn a_peer_that_lacks_an_erasure_still_narrows_the_doubt_about_other_patterns() {
+    let mut nodes = cluster_after_a_removal();
+    let removal = Change::Remove(pattern("kept"));
+    let events = nodes[DAMAGED].replica.write(&removal, 1).unwrap();
+    nodes[DAMAGED].replica.rewrite_log().unwrap();
+    let key = nodes[DAMAGED].replica.key(&pattern("kept"));
+    nodes[DAMAGED].replica.set_erased(vec![Erased {
+        patterns: ErasedPatterns::Keys([key].into()),
+        events: vec![events[0].dot.clone()],
+    }]);
+
+    pull(&mut nodes, DAMAGED, REMOVER);
+    pull(&mut nodes, DAMAGED, AWAY);
+    assert!(!nodes[DAMAGED].has("kept") && !nodes[DAMAGED].has("removed"));
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::error::Result;
-use super::state::{DAMAGED_LOG, Replica};
+use super::state::Replica;
 use super::storage::{Position, Record, State, Storage};
 use crate::model::codec::{content_digest, unique_dot};
 use crate::model::{Content, Digest, Dot, Entries, Entry, Key, PatternId};
@@ -28,9 +28,8 @@ impl<S: Storage + ?Sized> Replica<S> {
 
         let own = self.entries_at(&key)?;
         let before = state.entries.contents();
-        let flag = self.lost.get(&DAMAGED_LOG);
         state.entries.drop_removed(&own, |dot| {
-            self.has_applied(dot) && !matches!(flag, Some(flag) if flag.doubts(dot))
+            self.has_applied(dot) && !self.is_doubtful(&key, &state.pattern, dot)
         });
 
         if state.entries.contents() != before {

@@ -51,7 +51,7 @@ pub(super) struct CatchUpClient {
     /// The local Merkle tree at the start of the catch-up, overlaid with previously fetched states.
     tree: Tree,
     /// The peer detected silent corruption: equal version vectors but different roots.
-    is_damaged: bool,
+    has_diverged: bool,
     /// Whether to ask for abridged states. Not if this replica's own entries are in doubt, nor
     /// after one of the states of a `Finish` could not be completed.
     may_abridge: bool,
@@ -103,7 +103,7 @@ impl CatchUpClient {
     pub fn new(
         replica: &mut AnyReplica,
         protocol: Protocol,
-        is_damaged: bool,
+        has_diverged: bool,
         is_peer_damaged: bool,
     ) -> Result<Self> {
         debug_assert!(
@@ -122,8 +122,8 @@ impl CatchUpClient {
         let mut client = Self {
             _lock: lock,
             tree: replica.tree()?.clone(),
-            is_damaged,
-            may_abridge: protocol >= Protocol::V8 && !is_damaged && replica.lost.is_empty(),
+            has_diverged,
+            may_abridge: protocol >= Protocol::V8 && !has_diverged && replica.lost.is_empty(),
             repair,
             local_changes_since: end,
             requested_at: end,
@@ -450,7 +450,7 @@ impl CatchUpClient {
 
         // Removed entries may have been erased. A peer that reports damage has applied the same
         // removals, and the repair needs its whole state.
-        if !self.is_damaged && Rule::SkipRemoved.holds() {
+        if !self.has_diverged && Rule::SkipRemoved.holds() {
             let key = replica.key(&pattern);
             state = replica.without_removed(state)?;
             if let Some(repair) = &mut self.repair {
@@ -605,7 +605,7 @@ impl CatchUpClient {
             None => None,
         };
         let keeps_both = self.result.versions == replica.versions && !self.result.has_lost_records;
-        if self.is_damaged && !keeps_both {
+        if self.has_diverged && !keeps_both {
             // With different version vectors, a merge would treat the entries missing on the
             // damaged side as removed.
             return Ok(Next::Done(Outcome::Busy));
@@ -616,7 +616,7 @@ impl CatchUpClient {
             replica.record(record)?;
         }
         Ok(Next::Done(Outcome::Merging {
-            was_damaged: self.is_damaged,
+            was_damaged: self.has_diverged,
         }))
     }
 

@@ -139,8 +139,8 @@ pub enum Request {
         #[serde(default, skip_serializing_if = "Not::not")]
         may_abridge: bool,
     },
-    /// Asks which events a server with a damaged log doubts. Only earlier versions send this, because
-    /// they merge the state of such a server. Needs [`Protocol::V9`]. Response: `Doubtful`.
+    /// Asks which events a server with a damaged log doubts. Only earlier versions send this,
+    /// because they merge the state of such a server. Needs [`Protocol::V9`]. Response: `Doubtful`.
     #[serde(rename = "d")]
     Doubtful,
 }
@@ -344,7 +344,7 @@ pub enum Outcome {
     /// The peer's log is damaged, so its events were not fetched. They can be once its repair has
     /// ended.
     PeerQuarantined,
-    /// This replica has all events that the peer had, but its own log is damaged, and the peer lacks
-    /// some of its events. A healthy peer may refuse those until the repair has ended.
+    /// This replica has all events that the peer had, but its own log is damaged, and the peer
+    /// lacks some of its events. A healthy peer may refuse those until the repair has ended.
     Quarantined,
 }

@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use crdts::CvRDT;
 
-use crate::model::{Digest, Dot, Entry, Event, Key, Versions};
+use crate::model::{Digest, Dot, Entry, Event, Key, PatternId, Versions};
 use crate::replica::erased::Erased;
 use crate::replica::error::Result;
 use crate::replica::state::{Batch, DAMAGED_LOG, Replica, includes};
@@ -38,7 +38,7 @@ impl Lost {
     }
 
     /// Whether the entry of this event may be missing although it was never removed.
-    pub(in crate::replica) fn doubts(&self, dot: &Dot) -> bool {
+    fn doubts(&self, dot: &Dot) -> bool {
         let is_intact =
             matches!(&self.intact, Some(intact) if dot.counter <= intact.get(&dot.actor));
         self.spans(dot) && !is_intact
@@ -59,6 +59,27 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Whether [`Replica::set_erased`] has been called since the replica was opened.
     pub fn knows_erased(&self) -> bool {
         self.erased.is_some()
+    }
+
+    /// Whether a pattern may lack the entry with this dot although it was never removed.
+    pub(in crate::replica) fn is_doubtful(&self, key: &Key, id: &PatternId, dot: &Dot) -> bool {
+        match self.lost.get(&DAMAGED_LOG) {
+            None => false,
+            Some(flag) if flag.doubts(dot) => true,
+            // Rule 3 may have dropped the entry from the merge that has narrowed the doubt.
+            Some(flag) => {
+                flag.spans(dot) && self.erasures_of(key, id).any(|each| each.may_cover(dot))
+            }
+        }
+    }
+
+    fn erasures_of<'a>(
+        &'a self,
+        key: &'a Key,
+        id: &'a PatternId,
+    ) -> impl Iterator<Item = &'a Erased> {
+        let erasures = self.erased.iter().flatten();
+        erasures.filter(|erased| erased.names(key, id))
     }
 
     /// Sets the damage flag, so that data missing locally is not mistaken for a removal. `versions`
@@ -146,8 +167,8 @@ pub(in crate::replica) struct Repair {
     peer_versions: Option<Versions>,
     /// The erased patterns that the peer has sent before its version vector.
     deferred: BTreeSet<Key>,
-    /// Whether rule 3 has dropped an entry. A concurrent write may be among those, so the peer's
-    /// events stay in doubt, and a peer that has applied the erasure can still restore it.
+    /// Whether rule 3 has dropped an entry. A concurrent write may be among those, so the flag
+    /// stays, and a peer that has applied the erasure can still restore the write.
     has_dropped_erased: bool,
 }
 
@@ -185,8 +206,7 @@ impl Repair {
             state.entries.apply_removals(event);
         }
 
-        let erasures = replica.erased.iter().flatten();
-        for erased in erasures.filter(|erased| erased.names(&key, &state.pattern)) {
+        for erased in replica.erasures_of(&key, &state.pattern) {
             let Some(theirs) = &self.peer_versions else {
                 self.deferred.insert(key);
                 return Ok(None);
@@ -249,14 +269,18 @@ impl Repair {
             }
             return None;
         }
-        if self.has_dropped_erased {
-            return None;
-        }
 
         let before = flag.intact.as_deref().cloned().unwrap_or_default();
         let mut intact = before.clone();
         intact.merge(catch_up.versions.clone());
-        if includes(&intact, &flag.versions) {
+        // `intact` says nothing about erased patterns, so one peer must answer for all of those.
+        let has_erasures = replica.erased.iter().flatten().next().is_some();
+        let answered = if has_erasures {
+            &catch_up.versions
+        } else {
+            &intact
+        };
+        if includes(answered, &flag.versions) && !self.has_dropped_erased {
             catch_up.patterns.insert(DAMAGED_LOG, Theirs::Nothing);
             return None;
         }

@@ -134,7 +134,8 @@ fn a_pull_stays_within_its_cost_budget() {
         (
             "log too short, 1 % differ by one episode",
             45_000,
-            6,
+            // One of them asks whether the server is quarantined.
+            7,
             truncated,
         ),
     ];

@@ -172,6 +172,19 @@ pub fn space_to_read(cli: &Cli) -> Result<Space> {
 /// Returns the selected space, creating it if it is missing.
 pub fn space_to_write(cli: &Cli, store: &Store) -> Result<Space> {
     let space = store.space(default_space(cli, store)?)?;
+    warn_if_quarantined(cli, store, &space);
+    Ok(space)
+}
+
+/// Returns the selected space, which must exist, in order to remove something from it.
+pub fn space_to_remove_from(cli: &Cli, store: &Store) -> Result<Space> {
+    let space = space(cli, store)?;
+    warn_if_quarantined(cli, store, &space);
+    Ok(space)
+}
+
+/// Warns if changes to `space` may not leave this node.
+pub fn warn_if_quarantined(cli: &Cli, store: &Store, space: &Space) {
     if matches!(store.maintenance().losses(), Ok(losses) if losses.has_damaged_log(space.name())) {
         let repair = cli.hint("repair");
         say!(
@@ -179,7 +192,6 @@ pub fn space_to_write(cli: &Cli, store: &Store) -> Result<Space> {
              `{repair}` succeeds"
         );
     }
-    Ok(space)
 }
 
 /// Returns the space that an assistant writes to.

@@ -314,18 +314,22 @@ impl Cluster<'_> {
     ///
     /// The barrier restarts every 30 seconds, and then also covers the changes made since. Fails
     /// with [`ErrorKind::Timeout`] after `timeout`, which is also the result if a peer has reached
-    /// its limit on spaces, or if a damaged log keeps changes from leaving a node.
+    /// its limit on spaces, or if a damaged log keeps changes from leaving a node. If that log is
+    /// this node's, the call fails as soon as it has pulled from every neighbor.
     pub fn wait(&self, timeout: Duration) -> Result<()> {
         let start = Instant::now();
         loop {
             // Wait in slices, so that the process that has the store open stops waiting soon after
             // this one exits.
             let remaining = timeout.saturating_sub(start.elapsed());
-            match self
+            let slice_start = Instant::now();
+            let result = self
                 .store
-                .network(&NetworkCall::wait_in_sync(remaining.min(WAIT_MAX)))
-            {
-                Err(error) if error.kind() == ErrorKind::Timeout && remaining > WAIT_MAX => {}
+                .network(&NetworkCall::wait_in_sync(remaining.min(WAIT_MAX)));
+            // A barrier that fails before its slice is over has found that waiting is of no use.
+            let has_more_time = remaining > WAIT_MAX && slice_start.elapsed() >= WAIT_MAX;
+            match result {
+                Err(error) if error.kind() == ErrorKind::Timeout && has_more_time => {}
                 result => return result,
             }
         }

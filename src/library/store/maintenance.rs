@@ -129,9 +129,9 @@ impl Maintenance<'_> {
     ///
     /// Creates the space if it is missing. Returns `false` and changes nothing if it was dropped
     /// from this node: repeat the call on a node that has it. Also returns `false` if the log of
-    /// its tombstones is damaged. The deletion then applies here, but may not leave this node before
-    /// its repair has ended. Nodes of earlier versions only keep their engines from citing the
-    /// episodes.
+    /// its tombstones is damaged. The deletion then applies here, but may not leave this node
+    /// before its repair has ended. Nodes of earlier versions only keep their engines from citing
+    /// the episodes.
     pub fn retract_episodes<E: AsRef<str>>(
         &self,
         space: impl AsRef<str>,

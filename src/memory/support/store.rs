@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
+use consilience::Decision;
 use consilience::{
     Error, ErrorKind, ErrorReason, Membership, PastChange, PeerState, Space, SpaceName, Store,
 };
@@ -32,6 +33,8 @@ pub struct SavedPeer {
     pub last_contact: Option<SystemTime>,
     /// The id under which the peer writes. Older versions do not report it.
     pub replica: Option<u64>,
+    /// Whether the peer has been admitted or revoked.
+    pub decision: Option<Decision>,
 }
 
 /// Reads the peers of the store in `directory` without starting a node, which would already sync.

@@ -50,11 +50,10 @@ fn both_sides_of_a_quarantine_name_the_repair_and_only_one_reports_damage() {
     lose(&laptop, "precious");
 
     let advice = fails(&laptop, 1, &["repair"]);
-    assert!(
-        advice.contains("not heard from the peer server"),
-        "{advice}"
-    );
-    let warning = messages(&laptop, &["cite", "later", "ep-1"]);
+    assert!(advice.contains("not heard from the peer"), "{advice}");
+    let warning = messages(&laptop, &["cite", "later", "ep-1", "ep-2"]);
+    assert!(warning.contains("repair"), "{warning}");
+    let warning = messages(&laptop, &["retract", "later", "ep-2"]);
     assert!(warning.contains("repair"), "{warning}");
 
     let _node = Served::start(&laptop, &["--name", "laptop"]);
@@ -68,7 +67,9 @@ fn both_sides_of_a_quarantine_name_the_repair_and_only_one_reports_damage() {
             String::from_utf8_lossy(&waited.stderr).contains("consilience repair")
         });
     }
-    let synced = fails(&laptop, 1, &["sync", running.address(), "--timeout", "2"]);
+    let waited = fails(&laptop, 13, &["wait"]);
+    assert!(waited.contains("cannot sync with server"), "{waited}");
+    let synced = fails(&laptop, 1, &["sync", running.address()]);
     assert!(synced.contains("consilience repair"), "{synced}");
     assert!(!has_pattern(&server, "default", "unsent"));
     ok(&server, &["verify"]);
@@ -92,7 +93,7 @@ fn a_revocation_on_a_damaged_node_applies_there_and_fails() {
     ok(&other, &["join", ticket.trim(), "--yes"]);
     write(&damaged, "tea");
     ok(&damaged, &["wait"]);
-    let peer = json(&ok(&damaged, &["--json", "peers"]))["id"].clone();
+    let peer = json(&ok(&damaged, &["--json", "peers"]))["peer_id"].clone();
     drop(running);
     write(&damaged, "later");
     lose(&damaged, "tea");

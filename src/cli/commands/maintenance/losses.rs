@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use consilience::exchange::last_exchange;
-use consilience::{Damage, Store, list_spaces};
+use consilience::{Damage, Decision, Store, list_spaces};
 use consilience_memory::remotes::{Link, Remotes};
 use consilience_memory::support::store::saved_peers;
 use itertools::Itertools;
@@ -58,7 +58,8 @@ fn unheard_sources(store: &Store, cli: &Cli) -> Result<Vec<String>> {
     let mut names = Vec::new();
 
     for peer in saved_peers(directory) {
-        if !matches!(&losses, Some(losses) if losses.has_heard_peer(&peer.id)) {
+        let is_heard = matches!(&losses, Some(losses) if losses.has_heard_peer(&peer.id));
+        if !is_heard && peer.decision != Some(Decision::Revoked) {
             let name = if peer.name.is_empty() {
                 peer.id
             } else {

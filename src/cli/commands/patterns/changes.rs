@@ -13,7 +13,7 @@ use crate::failure::{Code, Result, ensure, require};
 use crate::options::{Cli, ratio};
 use crate::stores::client_memories::command_line_memory;
 use crate::stores::selected::command;
-use crate::stores::source::{open, open_or_create, space, space_to_write};
+use crate::stores::source::{open, open_or_create, space_to_remove_from, space_to_write};
 use crate::stores::upload::refuse_secrets;
 use crate::ui::input::{read_numbers, read_stdin};
 use crate::ui::terminal::{Streams, confirm_if_interactive, say};
@@ -136,7 +136,7 @@ pub fn cite(pattern: &str, episodes: &[String], cli: &Cli) -> Result<()> {
 }
 
 pub fn retract(pattern: &str, episodes: &[String], confidence: bool, cli: &Cli) -> Result<()> {
-    let space = space(cli, &open(cli)?)?;
+    let space = space_to_remove_from(cli, &open(cli)?)?;
     let id = ids::find_to_remove(&space, pattern)?;
 
     let is_retracted = episodes.is_empty() || space.retract(&id, episodes)?;
@@ -220,7 +220,7 @@ fn remove_in(store: &Store, options: &Remove, cli: &Cli) -> Result<()> {
         ..
     } = options;
 
-    let space = space(cli, store)?;
+    let space = space_to_remove_from(cli, store)?;
     // Resolve all ids first, so that nothing is removed if one is unknown.
     let (ids, is_wider) = if *all {
         (ids::all(&space)?, false)

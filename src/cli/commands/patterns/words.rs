@@ -17,7 +17,7 @@ use super::shared_matches::{self, is_match, with_operands};
 use crate::failure::{Code, Failure, Result, ensure};
 use crate::options::Cli;
 use crate::stores::client_memories::{command_line_memory, personal_store};
-use crate::stores::source::{open, space};
+use crate::stores::source::{open, space, warn_if_quarantined};
 use crate::ui::terminal::{Streams, confirm, confirm_if_interactive, say};
 
 /// How long to wait for the other connected nodes.
@@ -118,6 +118,7 @@ pub fn remove_about(name: &str, options: &Remove, cli: &Cli) -> Result<()> {
 
 fn remove_about_in(store: &Store, name: &str, options: &Remove, cli: &Cli) -> Result<()> {
     let memory = memory(cli, store)?;
+    warn_if_quarantined(cli, store, memory.space());
     let purpose = AboutOptions {
         is_erasure: options.erase,
         is_unattended: options.yes,

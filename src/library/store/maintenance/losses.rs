@@ -25,26 +25,28 @@ impl Losses {
 
     /// Whether the peer with this id has sent what it has of all that is lost.
     pub fn has_heard_peer(&self, id: &str) -> bool {
-        self.has_heard(|space, loss| self.heard.has_peer(id, space, loss), true)
+        self.has_heard(|space, loss| self.heard.has_peer(id, space, loss))
     }
 
     /// Whether all that is lost was sought in a folder below `parent`, or in any if that is `None`.
     pub fn has_heard_folder(&self, parent: Option<&Path>) -> bool {
-        self.has_heard(
-            |space, loss| self.heard.has_folder(parent, space, loss),
-            false,
-        )
+        self.has_heard(|space, loss| {
+            // Only peers replicate the member list.
+            is_member_list(space) || self.heard.has_folder(parent, space, loss)
+        })
     }
 
-    /// Whether `has_answered` holds for each loss that concerns the source. Only peers replicate
-    /// the member list.
-    fn has_heard(&self, has_answered: impl Fn(&SpaceName, Digest) -> bool, is_peer: bool) -> bool {
+    /// Whether `has_answered` holds for each loss of a space that other nodes may have.
+    fn has_heard(&self, has_answered: impl Fn(&SpaceName, Digest) -> bool) -> bool {
         self.spaces.iter().all(|(space, loss)| {
-            let is_member_list = space.is_membership_space() && *space != erasure::space();
-            let is_shared = !space.is_local() || space.is_of_removed() || is_peer && is_member_list;
+            let is_shared = !space.is_local() || space.is_of_removed() || is_member_list(space);
             !is_shared || !loss.has_events || loss.id.is_some_and(|id| has_answered(space, id))
         })
     }
+}
+
+fn is_member_list(space: &SpaceName) -> bool {
+    space.is_membership_space() && *space != erasure::space()
 }
 
 #[doc(hidden)]

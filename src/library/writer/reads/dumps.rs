@@ -131,8 +131,8 @@ impl Writer {
         })?;
         result.map_err(|lost| {
             let message = format!(
-                "{lost} patterns are lost and would be missing from the dump: sync with a peer \
-                 that has them, or accept the loss first, as `consilience repair` explains"
+                "{lost} patterns are lost, so no dump or snapshot can leave this node: sync with a \
+                 peer that has them, or accept the loss first, as `consilience repair` explains"
             );
             Error::new(ErrorKind::Damaged, message)
         })

@@ -11,7 +11,10 @@ impl WriterThread {
     /// Tells the damaged replicas what their repair must not restore. `changed` lists the spaces
     /// that the last commit has changed or opened.
     pub(super) fn share_erasures_with_damaged(&mut self, changed: &[SpaceName]) {
-        let is_damaged = |name: &&SpaceName| matches!(self.replicas.get(*name), Some(replica) if replica.has_damaged_log());
+        let is_damaged = |name: &&SpaceName| match self.replicas.get(*name) {
+            Some(replica) => replica.has_damaged_log(),
+            None => false,
+        };
         let with_losses = lock(&self.shared.spaces_with_losses);
         if with_losses.is_empty() {
             return;

@@ -137,6 +137,8 @@ enum Status {
     },
     /// All neighbors are in sync, but a reply about more distant nodes was negative or lost.
     RoundFailed,
+    /// This node has all that its neighbors have, but they refuse its changes until it is repaired.
+    Refused(Vec<String>),
     InSync,
 }
 
@@ -145,6 +147,8 @@ enum Verdict {
     InSync,
     /// The barrier timed out waiting for the nodes with these names.
     Lagging(Vec<String>),
+    /// The nodes with these names refuse the changes of this node, so waiting is of no use.
+    Refused(Vec<String>),
     /// No peer is connected, or a relayed round has failed.
     Unknown,
 }
@@ -326,7 +330,7 @@ impl Barriers {
                     let delay = back_off(barrier.failed_rounds, cx.jitter());
                     barrier.next_round_at = cx.now.instant + delay;
                 }
-                Status::NoPeer | Status::InSync => {}
+                Status::NoPeer | Status::Refused(_) | Status::InSync => {}
             }
             self.active.push(barrier);
         }
@@ -416,6 +420,14 @@ impl Barrier {
             return Status::NoPeer;
         }
 
+        // Any neighbor that has not answered yet may still complete the repair.
+        let is_refused = self.parent().is_none()
+            && !awaited.is_empty()
+            && awaited.iter().all(|(id, _)| match spaces.session(id) {
+                Some(session) => session.is_refused_since(self.started),
+                None => false,
+            });
+
         let is_transitive = !matches!(self.scope, Scope::Peer { .. });
         let relays = is_transitive && cx.is_enabled(Safeguard::RelayBarrier);
         let mut lagging = Vec::new();
@@ -442,7 +454,9 @@ impl Barrier {
             }
         }
 
-        if !lagging.is_empty() || awaits_reply || self.awaits_overlay(cluster, now) {
+        if is_refused && !lagging.is_empty() {
+            Status::Refused(lagging)
+        } else if !lagging.is_empty() || awaits_reply || self.awaits_overlay(cluster, now) {
             Status::Pending { lagging, needs }
         } else if self.round.has_failed {
             Status::RoundFailed
@@ -606,6 +620,7 @@ impl Barrier {
 
         match status {
             Status::InSync => Some(Verdict::InSync),
+            Status::Refused(names) => Some(Verdict::Refused(names.clone())),
             Status::NoPeer if has_timed_out && !self.round.lagging.is_empty() => Some(timeout(&[])),
             Status::NoPeer if has_timed_out || matches!(self.scope, Scope::Peer { .. }) => {
                 Some(Verdict::Unknown)
@@ -628,6 +643,9 @@ impl Barrier {
                         "timed out waiting for {} to sync",
                         names.join(", ")
                     )),
+                    Verdict::Refused(names) => {
+                        timeout(format!("cannot sync with {}", names.join(", ")))
+                    }
                     Verdict::Unknown => {
                         timeout("timed out waiting to sync: no peer is connected".into())
                     }
@@ -680,7 +698,7 @@ impl Round {
 fn reply_to_parent(parent: PeerId, id: u64, verdict: Verdict, cluster: &Cluster, cx: &mut Context) {
     let lagging = match verdict {
         Verdict::InSync => Some(Vec::new()),
-        Verdict::Lagging(names) => Some(names),
+        Verdict::Lagging(names) | Verdict::Refused(names) => Some(names),
         Verdict::Unknown => None,
     };
     let reply = ControlMessage::BarrierReply { id, lagging };

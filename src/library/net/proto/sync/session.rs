@@ -157,6 +157,20 @@ impl Session {
         })
     }
 
+    /// Whether pulls since `time` have left nothing to do but to send what the neighbor refuses,
+    /// because the log of this node is damaged.
+    pub fn is_refused_since(&self, time: Instant) -> bool {
+        let pending = self.pending.all().values();
+        let mut behind = pending
+            .filter(|each| !each.progress.is_complete_since(time))
+            .peekable();
+        let is_refused = |each: &Pending| match each.quarantine {
+            Some(quarantine) => quarantine.is_own && quarantine.found_at >= time,
+            None => false,
+        };
+        behind.peek().is_some() && behind.all(is_refused)
+    }
+
     pub fn request_poll(&mut self) {
         self.is_poll_due = true;
     }

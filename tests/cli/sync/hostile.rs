@@ -385,6 +385,9 @@ fn an_endless_catch_up_does_not_block_others() {
             while requested(&mut stream, target.protocol).await?.0 == "p" {
                 stream.write_all(&response("c", [false])).await?;
             }
+            // This peer is not quarantined, so the catch-up begins.
+            stream.write_all(&response("f", [0; 0])).await?;
+            requested(&mut stream, target.protocol).await?;
             let mut attack = JoinSet::new();
             attack.spawn(async move {
                 let _open = (member, own);

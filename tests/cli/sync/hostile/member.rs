@@ -19,7 +19,7 @@ use serde::de::IgnoredAny;
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
-use super::wire::{Protocol, Request, decode, hello_with, requested, subscription};
+use super::wire::{Protocol, Request, decode, hello_with, requested, response, subscription};
 use super::{LIMIT, SPACE};
 
 const GOSSIP: StreamProtocol = StreamProtocol::new("/meshsub/1.1.0");
@@ -225,15 +225,22 @@ impl Member {
     }
 
     /// Answers the victim's requests until it closes the stream. `answer` receives the name and the
-    /// body of each request.
+    /// body of each request, except for the question whether this peer is quarantined.
     pub async fn serve(
         &mut self,
         mut answer: impl FnMut(&str, &[u8]) -> Vec<u8>,
     ) -> io::Result<()> {
         let (_own, mut stream) = self.pulled().await?;
+        let mut follows_pull = false;
         loop {
             let (name, request) = requested(&mut stream, self.protocol).await?;
-            stream.write_all(&answer(&name, &request)).await?;
+            let bytes = if follows_pull && name == "g" {
+                response("f", [0; 0])
+            } else {
+                answer(&name, &request)
+            };
+            follows_pull = name == "p";
+            stream.write_all(&bytes).await?;
             stream.flush().await?;
         }
     }

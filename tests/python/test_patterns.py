@@ -299,7 +299,7 @@ def test_a_restore_names_the_erased_patterns_that_it_brings_back(tmp_path: Path)
     with consilience.open(tmp_path / "store") as store:
         store["notes"].observe("door", text="4711")
         store.dump(backup)
-        store["notes"].erase("door")
+        store["notes"].erase(["door"])
         with pytest.warns(UserWarning, match='erased from "notes".*"door"'):
             assert store.load(backup, restore=True) == 1
 

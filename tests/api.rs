@@ -1,9 +1,12 @@
 //! Tests the size of the public API, and the handles that `Store` and `Space` lead to.
 
+mod conventions;
 mod deprecated;
 mod earlier_version;
 mod filters;
+mod json;
 mod queries;
+mod streams;
 
 use std::fs;
 use std::path::Path;

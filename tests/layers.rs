@@ -11,8 +11,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The top-level modules, lowest layer first. Each may use only those before it.
-const LAYERS: [&str; 22] = [
+const LAYERS: [&str; 24] = [
     "platform",
+    "pool",
     "similarity",
     "spaces",
     "tombstone",
@@ -27,6 +28,7 @@ const LAYERS: [&str; 22] = [
     "process",
     "store",
     "feed",
+    "json",
     "transfer",
     "exchange",
     "net",
@@ -357,7 +359,7 @@ fn files_do_not_import_each_other_in_a_cycle() {
     let library = sources_of("library");
     for layer in LAYERS
         .into_iter()
-        .filter(|layer| !["similarity", "testing"].contains(layer))
+        .filter(|layer| !["pool", "similarity", "testing"].contains(layer))
     {
         let mut sources = library.clone();
         sources.retain(|module, _| module.first().is_some_and(|first| first == layer));

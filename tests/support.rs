@@ -3,6 +3,7 @@
 pub mod child;
 pub mod contains;
 pub mod files;
+mod logs;
 pub mod mount;
 mod replicas;
 mod samples;
@@ -19,6 +20,7 @@ use consilience::{Space, Store};
 use consilience_crdt::model::ReplicaId;
 use consilience_sim::Random;
 
+pub use self::logs::log;
 pub use self::replicas::*;
 use self::samples::data;
 pub use self::seeds::{has_default_seeds, is_soak, seeds, size, variable};

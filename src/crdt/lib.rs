@@ -80,5 +80,8 @@
 //! # Ok::<(), Error>(())
 //! ```
 
+// The types that only tests can reach need no `Debug`.
+#![cfg_attr(not(feature = "internals"), deny(missing_debug_implementations))]
+
 pub mod model;
 pub mod replica;

@@ -28,6 +28,7 @@ mod shared;
 mod space;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::fs;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::Path;
@@ -96,6 +97,14 @@ pub struct Exchanger {
     remote_policy: Option<SpacePolicy>,
     /// When an exchange was last allowed to replace the files of other nodes.
     last_replacement: Option<Instant>,
+}
+
+impl fmt::Debug for Exchanger {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Exchanger")
+            .field("store", &self.store)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Exchanger {
@@ -694,6 +703,12 @@ pub struct Background {
     /// Dropping this sender makes the thread exit after one more exchange.
     wake: Option<Sender<()>>,
     thread: JoinHandle<()>,
+}
+
+impl fmt::Debug for Background {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Background").finish_non_exhaustive()
+    }
 }
 
 impl Drop for Background {

@@ -10,6 +10,7 @@ mod tenant;
 mod worker;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -57,6 +58,14 @@ const HANDOVER_TIME: Duration = Duration::from_secs(3);
 /// ```
 #[derive(Clone)]
 pub struct Host(Arc<Inner>);
+
+impl fmt::Debug for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Host")
+            .field("store", &self.0.store)
+            .finish_non_exhaustive()
+    }
+}
 
 struct Inner {
     store: Store,

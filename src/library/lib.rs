@@ -5,7 +5,7 @@
 //! repairs whatever gossip misses, so nodes converge despite partitions, crashes and long periods
 //! offline.
 //!
-//! All calls block, so wrap them in `spawn_blocking` in async code.
+//! All calls block, and need no runtime. [Async code](#async-code) awaits them through [`unblock`].
 //!
 //! # Write and read
 //!
@@ -129,6 +129,16 @@
 //! [`Space::watch`] subscribes to local and remote changes. To sync over your own transport
 //! instead of the built-in network, use [`Space::replication`].
 //!
+//! # Async code
+//!
+//! [`unblock`] runs any call on the library's own bounded pool of threads, and
+//! [`Watch::into_stream`] turns changes into a `Stream`. Both work with any runtime. For a service
+//! that speaks JSON, an [`Observation`] deserializes from plain fields, and a [`Hit`] or a
+//! [`Change`] serializes as a [`PlainPattern`].
+//!
+//! If the process that holds a [shared](OpenOptions::shared) store dies during a call, the call is
+//! repeated. A removal can then apply twice, and also remove what was written in between.
+//!
 //! # Back up and maintain
 //!
 //! [`Store::dump`] writes a backup, and [`Store::load`] merges one into a store.
@@ -151,6 +161,8 @@
 //!
 //! Every failure is an [`Error`], which [`Error::kind`] classifies.
 
+// The types that only tests can reach need no `Debug`.
+#![cfg_attr(not(feature = "internals"), deny(missing_debug_implementations))]
 // Some items are only used by the `net` and `exchange` features.
 #![cfg_attr(
     not(all(feature = "net", feature = "exchange")),
@@ -172,6 +184,7 @@ pub mod exchange;
 mod feed;
 #[cfg(feature = "net")]
 mod host;
+mod json;
 mod keys;
 mod monitor;
 #[cfg(all(feature = "net", not(feature = "internals")))]
@@ -181,6 +194,7 @@ mod net;
 pub mod net;
 #[doc(hidden)]
 pub mod platform;
+mod pool;
 #[cfg(not(feature = "internals"))]
 mod process;
 #[cfg(feature = "internals")]
@@ -226,6 +240,7 @@ pub use consilience_crdt::model::{
 pub use feed::{CachedFeed, Feed, FeedSnapshot, Report};
 #[cfg(feature = "net")]
 pub use host::{Host, Tenant};
+pub use json::PlainPattern;
 #[doc(hidden)]
 pub use keys::Membership;
 pub use keys::SharedKey;
@@ -235,6 +250,7 @@ pub use monitor::Monitor;
 pub use net::listening_addresses;
 #[cfg(feature = "net")]
 pub use net::{Config, ConnectionSettings};
+pub use pool::unblock;
 #[doc(hidden)]
 pub use process::Claim;
 pub use process::{
@@ -260,7 +276,7 @@ pub use store::NodeNames;
 pub use store::{
     BeliefHit, Change, Cluster, FeedCounters, Forgotten, HeldBack, Hit, Inspector, Maintenance,
     Observation, OpenOptions, Overlaps, Patterns, PeerId, QueryBuilder, Replication, Retired,
-    Space, Store, Ticket, Trash, Versions, Watch,
+    Space, Store, Ticket, Trash, Versions, Watch, WatchStream,
 };
 pub use transfer::Loaded;
 #[doc(hidden)]

@@ -10,6 +10,7 @@ mod reading;
 mod spaces;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
 use std::mem;
 use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
@@ -60,6 +61,12 @@ const HISTORY_LENGTH: usize = 120;
 pub struct Monitor {
     reader: Mutex<Reader>,
     state: Mutex<State>,
+}
+
+impl fmt::Debug for Monitor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Monitor").finish_non_exhaustive()
+    }
 }
 
 impl Monitor {

@@ -58,6 +58,24 @@ fn words_are_stored_only_if_the_settings_ask_for_quotes() {
 }
 
 #[test]
+fn a_tenant_warns_once_if_it_ignores_the_configured_threshold() {
+    let store = Store::in_memory().unwrap();
+    let warnings = |threshold| {
+        let mut settings = ConnectionSettings::default();
+        settings.belief_threshold = threshold;
+        let host = Host::new(store.clone(), &settings).unwrap();
+        let tenant = host.tenant("s").unwrap();
+        crate::support::log(|| (1..4).for_each(|count| _ = report(&tenant, count).unwrap()))
+    };
+
+    for threshold in [Some(0.9), Some(0.9), None] {
+        assert!(!warnings(threshold).contains("ignored"));
+    }
+    let expected = "belief_threshold = 0.8 is ignored, because this tenant has stored 0.9";
+    assert_eq!(warnings(Some(0.8)).matches(expected).count(), 1);
+}
+
+#[test]
 fn a_belief_counts_all_episodes_and_goes_with_the_last() {
     let tenant = host(&Store::in_memory().unwrap()).tenant("s").unwrap();
     assert_eq!(report(&tenant, 150), Ok(1));

@@ -1,11 +1,12 @@
 //! Every field of every write path is either stored or reported as ignored.
 //! `tests/cli/patterns/fields.rs` checks the same for the command line.
 
-use std::fs;
 use std::time::{Duration, SystemTime};
 
 use consilience::{Observation, Space, Store};
 use serde_json::{Value, json};
+
+use crate::support::log;
 
 /// Returns every subset of `fields`.
 fn combinations<T>(fields: &[T]) -> impl Iterator<Item = Vec<&T>> {
@@ -22,16 +23,6 @@ fn dump(space: &Space) -> String {
     let mut dump = Vec::new();
     space.dump(&mut dump).unwrap();
     String::from_utf8(dump).unwrap()
-}
-
-/// Calls `run` and returns the log output that it produced.
-fn log(run: impl FnOnce()) -> String {
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let subscriber = tracing_subscriber::fmt()
-        .with_writer(log.reopen().unwrap())
-        .finish();
-    tracing::subscriber::with_default(subscriber, run);
-    fs::read_to_string(log.path()).unwrap()
 }
 
 /// A field's name, a function that sets it, and the text expected in a dump.

@@ -10,6 +10,7 @@
 //! rejects any non-canonical input. Messages between replicas are split into [`frames`].
 
 use std::cell::Cell;
+use std::fmt;
 use std::io;
 use std::marker::PhantomData;
 
@@ -45,7 +46,7 @@ const COMPRESSED: u8 = 1;
 const CONTINUES: u8 = 2;
 
 /// The algorithm for compressed frames, on which both ends of a stream must agree.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub struct Compression {
     /// Returns the block for some bytes, or `None` to leave them uncompressed.
     pub compress: fn(&[u8]) -> Option<Vec<u8>>,
@@ -193,6 +194,12 @@ fn decode_first<'a, T: Serialize + Deserialize<'a>>(bytes: &'a [u8]) -> Result<(
 pub struct Sequence<'a, T> {
     rest: &'a [u8],
     of: PhantomData<T>,
+}
+
+impl<T> fmt::Debug for Sequence<'_, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sequence").finish_non_exhaustive()
+    }
 }
 
 impl<'a, T> Sequence<'a, T> {
@@ -416,6 +423,14 @@ pub fn body_length(header: [u8; HEADER]) -> Result<usize> {
 pub struct Assembler {
     message: Vec<u8>,
     compression: Compression,
+}
+
+impl fmt::Debug for Assembler {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Assembler")
+            .field("bytes", &self.message.len())
+            .finish_non_exhaustive()
+    }
 }
 
 impl Default for Assembler {

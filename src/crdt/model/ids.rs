@@ -267,6 +267,14 @@ macro_rules! text {
             }
         }
 
+        impl FromStr for $name {
+            type Err = Invalid;
+
+            fn from_str(text: &str) -> Result<Self, Invalid> {
+                Self::new(text)
+            }
+        }
+
         impl TryFrom<&str> for $name {
             type Error = Invalid;
 

@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 use super::invalid::Invalid;
 
 /// A JSON object, like `{"source": "calendar", "tags": ["work"]}`.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Metadata(Arc<str>);
 
 impl Metadata {

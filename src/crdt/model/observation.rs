@@ -357,7 +357,7 @@ impl Observation {
 
 /// The digests of the content blobs of one change. They do not depend on the state of the pattern,
 /// so any thread can compute them in advance.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct ContentDigests {
     embedding: Option<Digest>,
     text: Option<Digest>,

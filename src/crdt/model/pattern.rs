@@ -131,6 +131,7 @@ impl Sources {
 }
 
 /// The change to a pattern in which engines have only added episodes and replaced their opinions.
+#[derive(Debug)]
 pub struct Growth {
     /// The episodes that the new events cite. The pattern may have cited some of them before.
     pub added: BTreeSet<EpisodeId>,

@@ -39,6 +39,7 @@ pub enum Applied {
 
 /// A remote event that is consistent in itself, with its hash. Verification needs no replica, so
 /// any thread can do it.
+#[derive(Debug)]
 pub struct Verified {
     pub(super) event: Event,
     pub(super) hash: Hash4,

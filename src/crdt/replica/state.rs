@@ -6,6 +6,7 @@ mod replay;
 
 use std::cell::{Cell, Ref};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::io;
 use std::sync::{Arc, Weak};
 
@@ -80,6 +81,14 @@ pub struct Replica<S: ?Sized> {
     /// a second could overwrite the states fetched by the first.
     pub(super) catch_up: Weak<()>,
     pub(super) storage: S,
+}
+
+impl<S: ?Sized> fmt::Debug for Replica<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replica")
+            .field("space", &self.space)
+            .finish_non_exhaustive()
+    }
 }
 
 /// A replica with any kind of storage.

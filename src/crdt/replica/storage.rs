@@ -444,6 +444,7 @@ impl From<Stored> for Excerpt {
 }
 
 /// The result of [`Storage::apply_in_place`].
+#[derive(Debug)]
 pub enum InPlace {
     /// The pattern is large, and now has the event.
     Applied(Leaf),

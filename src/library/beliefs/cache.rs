@@ -1,6 +1,6 @@
 //! The beliefs of a space, and their incremental update.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, btree_map};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 
@@ -73,6 +73,15 @@ impl Beliefs {
         self.leader_by_follower
             .extend(followers.map(|follower| (follower.clone(), id.clone())));
         self.by_id.insert(id.clone(), new)
+    }
+}
+
+impl<'a> IntoIterator for &'a Beliefs {
+    type Item = &'a CurrentBelief;
+    type IntoIter = btree_map::Values<'a, PatternId, CurrentBelief>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.by_id.values()
     }
 }
 

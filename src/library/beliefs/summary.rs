@@ -4,7 +4,7 @@
 //! is compared with its earlier state, and continuations keep each member small.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, btree_map};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
@@ -243,6 +243,15 @@ impl BeliefSummaries {
             updated.by_id.insert(id.clone(), summary);
         }
         updated
+    }
+}
+
+impl<'a> IntoIterator for &'a BeliefSummaries {
+    type Item = &'a Arc<BeliefSummary>;
+    type IntoIter = btree_map::Values<'a, PatternId, Arc<BeliefSummary>>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.by_id.values()
     }
 }
 

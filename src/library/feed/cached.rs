@@ -5,6 +5,7 @@
 //! The overlay is filtered against the tombstones at each rebuild, and is left out if that fails,
 //! so a storage error never reveals a removed pattern.
 
+use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
@@ -58,6 +59,14 @@ pub struct CachedFeed<P, S = ()> {
     /// Held during a report, so that a retry of an earlier report cannot overtake it.
     reporting: Mutex<()>,
     cache: Mutex<Cache<P, S>>,
+}
+
+impl<P, S> fmt::Debug for CachedFeed<P, S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CachedFeed")
+            .field("feed", &self.feed)
+            .finish_non_exhaustive()
+    }
 }
 
 /// The beliefs of a space as an engine sees them. Returned by [`CachedFeed::snapshot`].

@@ -1,14 +1,15 @@
 //! [`Feed`]: the handle through which an engine reports.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::fmt;
+use std::sync::{Arc, Mutex, Once};
 
 use consilience_crdt::model::SpaceName;
 
 use super::erasures::ErasureFilter;
 use super::run::{Report, Run, Spaces, State};
 use crate::process::Call;
-use crate::store::{Observation, Space, warn_about_dropped_fields};
+use crate::store::{Observation, Space, Warnings};
 use crate::tombstone::{BY_MEANING, Threshold};
 use crate::writer::{Error, ErrorKind, Result, lock, unless_dropped};
 
@@ -21,6 +22,17 @@ pub struct Feed {
     pub(super) is_by_meaning: bool,
     /// Stored before a report, unless the space has a default already.
     default_threshold: Option<Threshold>,
+    /// Logs that the space has another threshold than `default_threshold`.
+    threshold_warning: Arc<Once>,
+}
+
+impl fmt::Debug for Feed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Feed")
+            .field("space", &self.spaces.patterns)
+            .field("is_by_meaning", &self.is_by_meaning)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Space {
@@ -68,6 +80,7 @@ impl Feed {
             state: Arc::default(),
             is_by_meaning: false,
             default_threshold: None,
+            threshold_warning: Arc::new(Once::new()),
         })
     }
 
@@ -196,17 +209,20 @@ impl Feed {
             filter: None,
         };
         run.reconcile()?;
+        self.warn_if_default_is_ignored(run.state.tombstones.threshold());
 
         let filter = ErasureFilter::new(&self.spaces.patterns, &run.state.tombstones)?;
         run.filter = Some(&filter);
         let observations = observations.filter_map(|mut new| filter.apply(&mut new).then_some(new));
-        let mut dropped = BTreeSet::new();
+        let mut warnings = Warnings::default();
         let mut observations = observations.inspect(|observation| {
-            dropped.extend(observation.dropped_fields());
+            warnings.check(observation);
             // A description written by an engine has no weight.
             let has_opinion = observation.confidence.or(observation.strength).is_some();
             let has_only_weight = observation.weight.is_some() && !has_opinion;
-            dropped.extend(has_only_weight.then_some("weight (needs confidence)"));
+            if has_only_weight {
+                warnings.dropped_fields.insert("weight (needs confidence)");
+            }
         });
         let ignored = if self.is_by_meaning {
             run.report_by_meaning(&mut observations)
@@ -214,7 +230,7 @@ impl Feed {
             run.report_by_id(&mut observations)
                 .map(|()| BTreeSet::new())
         };
-        dropped.extend(ignored?);
+        warnings.dropped_fields.extend(ignored?);
         run.report.before_erasure = filter.dropped.get();
 
         // A report confirms the opinions that it leaves unchanged.
@@ -223,8 +239,24 @@ impl Feed {
             space.call(Call::outrank_predecessors)?;
         }
 
-        warn_about_dropped_fields(&dropped);
+        warnings.log();
         Ok(run.report)
+    }
+
+    /// Logs a warning, once, if the threshold `in_use` is not the configured default.
+    fn warn_if_default_is_ignored(&self, in_use: Threshold) {
+        let Some(default) = self.default_threshold.filter(|default| *default != in_use) else {
+            return;
+        };
+        self.threshold_warning.call_once(|| {
+            tracing::warn!(
+                space = %self.spaces.patterns.name,
+                "belief_threshold = {} is ignored, because this tenant has stored {}; to change \
+                 that, run `consilience beliefs --set-threshold`",
+                default.cosine(),
+                in_use.cosine(),
+            );
+        });
     }
 
     /// Resets `state` if it was built for a replica that has been dropped since. Fails if the space

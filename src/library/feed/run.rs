@@ -54,7 +54,7 @@ pub struct Run<'a> {
 }
 
 /// The outcome of [`Feed::report`](crate::Feed::report).
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, PartialEq, Debug, Default)]
 #[non_exhaustive]
 #[must_use = "some patterns may have been refused"]
 pub struct Report {

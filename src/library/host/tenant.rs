@@ -1,5 +1,6 @@
 //! [`Tenant`]: the reports and beliefs of one space of a host.
 
+use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
@@ -40,6 +41,14 @@ const SUFFIX_DIGITS: usize = 8;
 /// until it is added again. Clones are cheap.
 #[derive(Clone)]
 pub struct Tenant(Arc<Inner>);
+
+impl fmt::Debug for Tenant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tenant")
+            .field("name", &self.0.space.name())
+            .finish_non_exhaustive()
+    }
+}
 
 struct Inner {
     /// A passive handle to a space that may not exist.

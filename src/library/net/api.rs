@@ -30,7 +30,7 @@ use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 /// store.cluster().connect(Config { name: "laptop".into(), ..Config::default() })?;
 /// # Ok::<(), consilience::Error>(())
 /// ```
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Config {
     /// The display name of the node. At most 256 bytes.
     pub name: String,

@@ -57,7 +57,8 @@ pub struct ConnectionSettings {
     /// from 0.5 to 0.99. A tenant's own setting always wins.
     ///
     /// A tenant without a default stores this one before its next report, for all nodes, and keeps
-    /// it if this value changes later. Of concurrent defaults, the highest wins.
+    /// it if this value changes later. Of concurrent defaults, the highest wins. If a tenant uses
+    /// another threshold than this one, its next report logs a warning, once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub belief_threshold: Option<f64>,
 }

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use consilience_crdt::model::SpaceName;
 use consilience_crdt::replica::{Client, Outcome, Replica, Storage, pull_with};
+use event_listener::EventListener;
 use serde::de::DeserializeOwned;
 
 use super::backend::{Backend, Migrate};
@@ -239,6 +240,14 @@ impl Access {
         })
     }
 
+    /// Returns a listener for the next change to `space`, if this process is the lock holder.
+    pub fn subscribe(&self, space: &SpaceName) -> Result<Option<EventListener>> {
+        self.with_retry(|session| match session.backend {
+            Backend::Local { local, .. } => local.writer.subscribe(space).map(Some),
+            Backend::Remote(_) | Backend::Closed => Ok(None),
+        })
+    }
+
     /// The part of [`Access::call`] that is compiled only once, for all result types.
     fn answer(&self, call: &Call) -> Result<Reply> {
         match self.with_retry(|session| session.call(call)) {
@@ -286,7 +295,7 @@ impl Access {
     }
 
     /// Runs `calls` in one session, and retries if the lock holder exits before they complete.
-    /// Repeating a write that was already applied is safe.
+    /// A repeated write changes nothing, except that a removal also removes the writes since.
     fn with_retry<T>(&self, mut calls: impl FnMut(&mut Session) -> Result<T>) -> Result<T> {
         let mut attempts = 1;
         loop {

@@ -97,6 +97,8 @@ macro_rules! calls {
             }
         }
 
+        // Only earlier versions send some of the calls.
+        #[allow(dead_code)]
         impl Call {$(
             pub fn $new($($($field: $type),*)?) -> Request<$result> {
                 Request {

@@ -3,6 +3,7 @@
 //! The lock of the store alone decides who has it open. A claim only keeps the processes that
 //! respect it from competing. It ends with its process, and does not count while that is suspended.
 
+use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -16,6 +17,14 @@ pub struct Claim {
     path: PathBuf,
     held: OnceLock<LockFile>,
     warning: Once,
+}
+
+impl fmt::Debug for Claim {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Claim")
+            .field("path", &self.path)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Claim {

@@ -252,7 +252,7 @@ impl fmt::Display for PeerStatus {
 }
 
 /// Whether a peer is in sync, and if not, why.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum PeerState {
     /// The peer has every event that this node had 5 seconds ago, and this node has every event
@@ -313,7 +313,7 @@ pub struct SpacePlacement {
 }
 
 /// Whether this node replicates a space.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum PlacementState {
     /// The space is synced with other nodes.
@@ -448,7 +448,7 @@ pub struct Synced {
 }
 
 /// The policy for which peers may connect.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Admission {
     /// Every peer that has the cluster key and has not been revoked.
@@ -459,7 +459,7 @@ pub enum Admission {
 }
 
 /// An admission decision about a peer.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Decision {
     /// The peer may connect, even under [`Admission::Listed`].

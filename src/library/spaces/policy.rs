@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::limits::list_spaces;
 
 /// A way in which a space leaves this machine: see [`SavedSpaces::allows`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Channel {
     /// The network. The named spaces are `Config::spaces`, which replace the saved choice and

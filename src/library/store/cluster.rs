@@ -32,7 +32,7 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Call `connect` after each start, and `join` once with a ticket from another node. Both need the
 /// `net` feature. Until the store is connected, the other methods fail with
 /// [`ErrorKind::NotConnected`].
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Cluster<'a> {
     pub(crate) store: &'a Store,
 }

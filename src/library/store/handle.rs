@@ -3,17 +3,19 @@
 pub mod cached;
 mod drops;
 mod first_sync;
+mod long_polls;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
-use std::thread;
 use std::time::Duration;
+use std::{fmt, thread};
 
 use consilience_crdt::model::SpaceName;
 use serde::de::DeserializeOwned;
 
 use self::cached::{FeedCounters, FirstSync, Views};
+use self::long_polls::LongPolls;
 use crate::process::{
     Access, Call, Capability, Claim, Effect, Local, NetworkRequest, QuickStatus, Request, Status,
     no_network,
@@ -55,11 +57,23 @@ struct Inner {
     /// The changes to `feed_counters`.
     counted: Mutex<Journal>,
     first_sync: Mutex<FirstSync>,
+    long_polls: LongPolls,
+    /// The directory that the store was opened in, for `Debug`, which must take no lock.
+    opened_in: Option<PathBuf>,
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
         self.access.release();
+    }
+}
+
+impl fmt::Debug for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Store")
+            .field("directory", &self.0.opened_in)
+            .field("mode", &self.0.mode)
+            .finish_non_exhaustive()
     }
 }
 
@@ -75,8 +89,9 @@ impl Store {
     }
 
     pub(crate) fn new(access: Access, mode: Mode) -> Self {
-        if let Some(directory) = access.folder() {
-            crate::directory::warn_about_conflicted_copies(&directory);
+        let opened_in = access.folder();
+        if let Some(directory) = &opened_in {
+            crate::directory::warn_about_conflicted_copies(directory);
         }
 
         let views = Arc::<Views>::default();
@@ -95,6 +110,8 @@ impl Store {
             feed_counters: Mutex::default(),
             counted: Mutex::default(),
             first_sync: Mutex::default(),
+            long_polls: LongPolls::default(),
+            opened_in,
         });
 
         let mut stores = lock(&STORES);
@@ -210,6 +227,10 @@ impl Store {
     /// Returns the cached views of the spaces.
     pub(super) fn views(&self) -> &Views {
         &self.0.views
+    }
+
+    pub(super) fn long_polls(&self) -> &LongPolls {
+        &self.0.long_polls
     }
 
     /// Returns the counters of a space, if this process has created a

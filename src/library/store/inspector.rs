@@ -18,7 +18,7 @@ use crate::writer::{EmbeddingMatrix, PastChange, Result};
 
 /// Diagnostics for a space, and its belief threshold. Returned by [`Space::inspect`]. Most
 /// diagnostics read the whole space or the whole log.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Inspector<'a> {
     pub(crate) space: &'a Space,
 }

@@ -20,7 +20,7 @@ use crate::writer::{Damage, milliseconds};
 use crate::writer::{ErrorKind, ErrorReason, Result};
 
 /// The operations that keep a store healthy, returned by [`Store::maintenance`].
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Maintenance<'a> {
     store: &'a Store,
 }

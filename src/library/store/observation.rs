@@ -11,7 +11,7 @@ use consilience_crdt::model::{
     self, Embedding, EpisodeId, Invalid, Label, Metadata, NewDescription, PatternId, Quote, Ratio,
     Text,
 };
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::platform::environment;
 use crate::writer::{Error, Result};
@@ -32,7 +32,23 @@ use crate::writer::{Writes, milliseconds};
 /// ```
 ///
 /// Values are checked when the observation is stored.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+///
+/// # JSON
+///
+/// From JSON and other human-readable formats, an observation deserializes the fields of
+/// [`Store::load_observations`](crate::Store::load_observations), of which only `pattern` or `id`
+/// is required. Any other field is an error, and so is `space`, because the program chooses that.
+///
+/// ```
+/// # use consilience::Observation;
+/// let json = r#"{"pattern": "tea", "episodes": ["ep-1"], "confidence": 0.8}"#;
+/// let expected = Observation::new("tea").episodes(["ep-1"]).confidence(0.8);
+/// assert_eq!(serde_json::from_str::<Observation>(json)?, expected);
+/// # Ok::<(), serde_json::Error>(())
+/// ```
+///
+/// An observation serializes in a form of its own, which has every field and also deserializes.
+#[derive(Clone, PartialEq, Debug, Default, Serialize)]
 pub struct Observation {
     pub(crate) pattern: String,
     pub(crate) episodes: Vec<String>,
@@ -46,7 +62,7 @@ pub struct Observation {
     pub(crate) strength: Option<f64>,
     pub(crate) weight: Option<u32>,
     pub(crate) at: Option<SystemTime>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) episode_times: Vec<(String, SystemTime)>,
 }
 
@@ -148,7 +164,8 @@ impl Observation {
     }
 
     /// Sets the confidence that the pattern is true, from 0 to 1. Values outside that range are
-    /// clamped, because an engine may compute 1.0000001.
+    /// clamped, because an engine may compute 1.0000001. One that is far outside, such as 80, also
+    /// logs a warning.
     #[must_use]
     pub fn confidence(mut self, confidence: f64) -> Self {
         self.confidence = Some(confidence);
@@ -204,20 +221,19 @@ impl Observation {
         weight.into_iter().chain(at).filter(move |_| is_bare)
     }
 
-    /// Converts observations into changes, and logs one warning for any dropped fields.
+    /// Converts observations into changes, and logs their [`Warnings`].
     pub(super) fn into_changes(observations: impl IntoIterator<Item = Self>) -> Result<Writes> {
         Self::into_changes_dyn(&mut observations.into_iter())
     }
 
     /// The body of [`Observation::into_changes`], which is compiled only once.
     fn into_changes_dyn(observations: &mut dyn Iterator<Item = Self>) -> Result<Writes> {
-        let mut dropped = BTreeSet::new();
-        let observations =
-            observations.inspect(|observation| dropped.extend(observation.dropped_fields()));
+        let mut warnings = Warnings::default();
+        let observations = observations.inspect(|observation| warnings.check(observation));
         let changes = observations
             .map(Self::into_change)
             .collect::<Result<_, _>>()?;
-        warn_about_dropped_fields(&dropped);
+        warnings.log();
         Ok(Arc::new(changes))
     }
 
@@ -275,10 +291,49 @@ impl Observation {
     }
 }
 
-/// Logs a warning about dropped fields. See [`Observation::dropped_fields`].
-pub(crate) fn warn_about_dropped_fields(dropped: &BTreeSet<&str>) {
-    if !dropped.is_empty() {
-        let fields = dropped.iter().copied().collect::<Vec<_>>().join(", ");
-        tracing::warn!("ignored observation fields: {fields}");
+/// Whether a confidence or a strength is further from the range 0 to 1 than rounding explains. A
+/// value like 80 suggests another scale.
+pub(crate) fn is_far_out_of_range(ratio: f64) -> bool {
+    !(-0.001..=1.001).contains(&ratio)
+}
+
+/// What a batch of observations has that is not stored as given. Each kind is logged once.
+#[derive(Default)]
+pub(crate) struct Warnings {
+    /// See [`Observation::dropped_fields`].
+    pub dropped_fields: BTreeSet<&'static str>,
+    /// The pattern, the field and the value of the first ratio that is far out of range.
+    clamped: Option<(String, &'static str, f64)>,
+}
+
+impl Warnings {
+    pub fn check(&mut self, observation: &Observation) {
+        self.dropped_fields.extend(observation.dropped_fields());
+
+        for (field, ratio) in [
+            ("confidence", observation.confidence),
+            ("strength", observation.strength),
+        ] {
+            if let Some(ratio) = ratio
+                && ratio.is_finite()
+                && is_far_out_of_range(ratio)
+                && self.clamped.is_none()
+            {
+                self.clamped = Some((observation.pattern.clone(), field, ratio));
+            }
+        }
+    }
+
+    pub fn log(self) {
+        if !self.dropped_fields.is_empty() {
+            let fields = Vec::from_iter(self.dropped_fields).join(", ");
+            tracing::warn!("ignored observation fields: {fields}");
+        }
+        if let Some((pattern, field, ratio)) = self.clamped {
+            tracing::warn!(
+                ?pattern,
+                "{field} {ratio} is not between 0 and 1, and was clamped"
+            );
+        }
     }
 }

@@ -1,6 +1,8 @@
 //! Paged iteration over the patterns of a space: with a background thread that prefetches the next
 //! page, or in partitions for the caller's own threads.
 
+use std::fmt;
+use std::iter::FusedIterator;
 use std::panic::resume_unwind;
 use std::thread::{self, JoinHandle};
 
@@ -20,6 +22,14 @@ pub struct Patterns {
     page: std::vec::IntoIter<Pattern>,
     /// The thread that is prefetching the next page.
     next: Option<JoinHandle<Result<Page<Pattern>>>>,
+}
+
+impl fmt::Debug for Patterns {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Patterns")
+            .field("space", &self.space)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Space {
@@ -93,6 +103,8 @@ impl IntoIterator for &Space {
         self.iter()
     }
 }
+
+impl FusedIterator for Patterns {}
 
 impl Iterator for Patterns {
     type Item = Result<Pattern>;

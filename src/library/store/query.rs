@@ -31,7 +31,7 @@ const CANDIDATES: usize = 100;
 ///
 /// Blank text and an empty vector are ignored, unless the query has no other criteria: then it
 /// returns nothing instead of all patterns. Damaged patterns are skipped.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 #[must_use = "a query does nothing until you call `run`, `ids` or `beliefs`"]
 pub struct QueryBuilder<'a> {
     space: &'a Space,
@@ -42,7 +42,8 @@ pub struct QueryBuilder<'a> {
     limit: usize,
 }
 
-/// A result of a query.
+/// A result of a query. It serializes as `{"pattern": …, "score": …}`, with a
+/// [`PlainPattern`](crate::PlainPattern).
 #[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
 pub struct Hit {

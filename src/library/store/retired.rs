@@ -16,7 +16,7 @@ const BATCH_SIZE: usize = 16_384;
 /// The ids that any node has [retired](Trash::retire) in a space. Returned by [`Trash::retired`].
 ///
 /// Cheap to clone. Each method reads the current state, without loading the set.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Retired {
     space: Space,
 }

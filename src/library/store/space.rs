@@ -4,6 +4,7 @@
 //! [`Space::queue`], it is durable when the method returns. Reads do not wait for the writer.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use consilience_crdt::model::{Change, Digest, EpisodeId, Invalid, Pattern, PatternId, SpaceName};
@@ -29,6 +30,15 @@ pub struct Space {
     /// The first error from a queued write since the last flush.
     pub(crate) queued_error: Arc<Mutex<Option<Error>>>,
     read_mode: ReadMode,
+}
+
+impl fmt::Debug for Space {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Space")
+            .field("name", &self.name())
+            .field("store", &self.store)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Store {

@@ -40,7 +40,7 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// assert_eq!(here.replication().root()?, there.replication().root()?);
 /// # Ok::<(), consilience::Error>(())
 /// ```
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Replication<'a> {
     space: &'a Space,
 }

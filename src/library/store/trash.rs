@@ -47,7 +47,7 @@ const KEPT_EPISODES_MAX: usize = EPISODES_MAX - 128;
 /// assert_eq!(space.get("tea")?.unwrap().text.unwrap(), "Likes green tea.");
 /// # Ok::<(), consilience::Error>(())
 /// ```
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Trash<'a> {
     pub(super) space: &'a Space,
 }
@@ -72,7 +72,7 @@ pub struct HeldBack {
 }
 
 /// A pattern removed by [`Trash::put`] that can still be restored.
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
 pub struct Forgotten {
     /// The id, episodes, label and text of the removed pattern. Its `other_texts` are those that

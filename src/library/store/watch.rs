@@ -4,23 +4,32 @@
 //! current state. If the cursor cannot be used, it emits a reset and lists every pattern. Delivery
 //! is at least once: resuming from a saved cursor can repeat changes.
 
+mod stream;
+
 use std::collections::{BTreeSet, VecDeque};
+use std::fmt;
+use std::iter::FusedIterator;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use consilience_crdt::model::{Key, Pattern, PatternId};
 
+pub use self::stream::WatchStream;
 use super::space::Space;
 use crate::process::Call;
 use crate::writer::Changes;
-use crate::writer::{Cursor, ErrorKind, Result};
+use crate::writer::{Cursor, Error, ErrorKind, Result};
 
 /// The timeout of a single long poll.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 /// The pause between two polls of a process that has too many watchers to let this one wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A notification of a local or remote change, yielded by [`Watch`].
+/// A notification of a local or remote change, yielded by [`Watch`] and [`WatchStream`].
+///
+/// It serializes as `{"change": "updated", "pattern": …}` with a
+/// [`PlainPattern`](crate::PlainPattern), as `{"change": "removed", "id": …}` or as
+/// `{"change": "reset"}`.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Change {
     /// The pattern was created or modified. Holds its current state.
@@ -34,7 +43,8 @@ pub enum Change {
     Reset,
 }
 
-/// A blocking iterator over the changes to a space, returned by [`Space::watch`].
+/// A blocking iterator over the changes to a space, returned by [`Space::watch`]. Async code
+/// [turns it into a stream](Self::into_stream).
 pub struct Watch {
     space: Space,
     cursor: Option<Cursor>,
@@ -43,7 +53,7 @@ pub struct Watch {
     /// While listing all patterns after a reset, the start key of the next page.
     next_page: Option<Key>,
     ready: VecDeque<Change>,
-    /// Whether the iterator has reported that the space was dropped.
+    /// Whether the store was closed, or the iterator has reported that the space was dropped.
     has_ended: bool,
 }
 
@@ -94,6 +104,16 @@ impl Space {
         self.call(|space| Call::changes(space, cursor, wait))
     }
 
+    /// Like [`Space::changes`], but pauses if the lock holder has answered without waiting.
+    fn poll_changes(&self, cursor: Option<Cursor>, timeout: Duration) -> Result<Changes> {
+        let asked = Instant::now();
+        let changes = self.changes(cursor, timeout)?;
+        if changes.is_empty() {
+            sleep(timeout.min(POLL_INTERVAL).saturating_sub(asked.elapsed()));
+        }
+        Ok(changes)
+    }
+
     /// Advances `cursor` to the latest change and returns the ids of the patterns changed in
     /// between, or `None` if any pattern may have changed.
     #[doc(hidden)]
@@ -135,8 +155,7 @@ impl Watch {
             }
 
             let timeout = timeout.saturating_sub(start.elapsed()).min(WAIT_MAX);
-            let asked = Instant::now();
-            let Changes { patterns, cursor } = self.space.changes(self.cursor, timeout)?;
+            let Changes { patterns, cursor } = self.space.poll_changes(self.cursor, timeout)?;
             let Some(patterns) = patterns else {
                 self.resume_cursor = None;
                 self.cursor = Some(cursor);
@@ -145,9 +164,6 @@ impl Watch {
                 continue;
             };
 
-            if patterns.is_empty() {
-                sleep(timeout.min(POLL_INTERVAL).saturating_sub(asked.elapsed()));
-            }
             let timed_out = patterns.is_empty() && timeout.is_zero();
             let mut changes = VecDeque::new();
             for id in patterns {
@@ -164,6 +180,16 @@ impl Watch {
             }
         }
     }
+
+    /// Ends the watcher if `error` is final. Returns what an iterator or a stream yields for it.
+    fn fail(&mut self, error: Error) -> Option<Result<Change>> {
+        if error.is_store_closed() {
+            self.has_ended = true;
+            return None;
+        }
+        self.has_ended = error.kind() == ErrorKind::Closed;
+        Some(Err(error))
+    }
 }
 
 /// Blocks until the next change. Ends when the store is closed, or after yielding the error for a
@@ -175,14 +201,21 @@ impl Iterator for Watch {
         while !self.has_ended {
             match self.next_within(WAIT_MAX) {
                 Ok(None) => {}
-                Err(error) if error.is_store_closed() => return None,
-                Err(error) if error.kind() == ErrorKind::Closed => {
-                    self.has_ended = true;
-                    return Some(Err(error));
-                }
-                result => return result.transpose(),
+                Ok(Some(change)) => return Some(Ok(change)),
+                Err(error) => return self.fail(error),
             }
         }
         None
+    }
+}
+
+impl FusedIterator for Watch {}
+
+impl fmt::Debug for Watch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Watch")
+            .field("space", &self.space.name())
+            .field("cursor", &self.cursor())
+            .finish_non_exhaustive()
     }
 }

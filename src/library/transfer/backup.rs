@@ -1,6 +1,7 @@
 //! Writes a backup: the dumps of several spaces, each of which says whether another follows.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::io::Write;
 
 use consilience_crdt::model::SpaceName;
@@ -44,6 +45,12 @@ pub struct BackupWriter<'a> {
     /// The last line of the latest dump, until it is known whether another dump follows.
     trailer: Option<Trailer>,
     authors: BTreeSet<String>,
+}
+
+impl fmt::Debug for BackupWriter<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BackupWriter").finish_non_exhaustive()
+    }
 }
 
 impl<'a> BackupWriter<'a> {

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufRead;
 use std::panic::resume_unwind;
 use std::thread;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use consilience_crdt::model::codec::key;
 use consilience_crdt::model::{Change, EpisodeId, Invalid, Key, Metadata, Pattern, SpaceName};
@@ -19,14 +18,10 @@ use super::lines::Header;
 use super::spool::Spool;
 use super::values::Values;
 use super::{Loaded, count_changed};
-use crate::store::{Observation, Space, Store};
+use crate::json::{Episode, Time};
+use crate::store::{Observation, Space, Store, is_far_out_of_range};
 use crate::writer::Result;
 
-/// Numeric timestamps from this value up are Unix milliseconds, and smaller ones Unix seconds. The
-/// threshold is the year 5138 in seconds, and 1973 in milliseconds.
-const MILLISECONDS_MIN: f64 = 1e11;
-/// The smallest numeric timestamp accepted, a date in 1973.
-const SECONDS_MIN: f64 = 1e8;
 /// The observations for a space are stored in one batch if they have up to this many bytes.
 const SINGLE_BATCH_BYTES: u64 = 4 * 1024 * 1024;
 /// More observations are stored in batches of about this many bytes. With its events and index
@@ -81,24 +76,6 @@ struct SourceEpisodesField {
 /// any kind, and even repeat them, which must not make an otherwise complete line fail.
 const DEFERRED: [&str; 4] = ["id", "source_episodes", "metadata", "Metadata"];
 
-#[derive(Deserialize)]
-#[serde(untagged, expecting = "an episode id must be a string or an integer")]
-enum Episode {
-    Text(String),
-    Unsigned(u64),
-    Signed(i64),
-}
-
-impl Episode {
-    fn into_id(self) -> String {
-        match self {
-            Self::Text(text) => text,
-            Self::Unsigned(number) => number.to_string(),
-            Self::Signed(number) => number.to_string(),
-        }
-    }
-}
-
 /// The metadata of a line. Other programs use this field for values of any kind, so it is parsed
 /// in a second pass that ignores everything but JSON objects.
 #[derive(Deserialize)]
@@ -123,14 +100,6 @@ impl MetadataField {
         values.unknown_fields.insert(Self::IGNORED.into());
         Ok(None)
     }
-}
-
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum Time {
-    Text(String),
-    /// Unix time in seconds or milliseconds.
-    Number(f64),
 }
 
 /// Returns `true` if `text` parses as an observation rather than as a line of a dump.
@@ -370,9 +339,7 @@ impl Line {
 
     fn into_observation(self, pattern: String) -> Result<Observation, String> {
         for ratio in [self.confidence, self.strength].into_iter().flatten() {
-            // Tolerate rounding errors such as 1.0000001, but reject a value like 1.5, which
-            // suggests that the input does not use a scale from 0 to 1.
-            if !(-0.001..=1.001).contains(&ratio) {
+            if is_far_out_of_range(ratio) {
                 return Err(format!(
                     "pattern \"{pattern}\": {ratio} is not between 0 and 1"
                 ));
@@ -396,42 +363,4 @@ impl Line {
             ..Observation::default()
         })
     }
-}
-
-impl Time {
-    fn read(self) -> Result<SystemTime, String> {
-        let text = match self {
-            Self::Text(text) => text,
-            Self::Number(number) => return from_unix_time(number),
-        };
-        if let Ok(time) = text.parse::<jiff::Timestamp>() {
-            let since = Duration::try_from(time.as_duration()).unwrap_or_default();
-            return Ok(UNIX_EPOCH + since);
-        }
-        if let Ok(number) = text.parse() {
-            return from_unix_time(number);
-        }
-        let has_no_zone = text.contains(':') && text.parse::<jiff::civil::DateTime>().is_ok();
-        let hint = if has_no_zone {
-            " (it has no time zone: add Z for UTC)"
-        } else {
-            ""
-        };
-        Err(format!(
-            "\"{text}\" is not a time like 2026-11-01T00:00:00Z{hint}"
-        ))
-    }
-}
-
-fn from_unix_time(number: f64) -> Result<SystemTime, String> {
-    let seconds = if number < MILLISECONDS_MIN {
-        number
-    } else {
-        number / 1000.0
-    };
-    let since = Duration::try_from_secs_f64(seconds).ok();
-    // Reject numbers below `SECONDS_MIN`: they may be spreadsheet dates, which count days.
-    let since = since.filter(|_| number >= SECONDS_MIN);
-    let time = since.and_then(|since| UNIX_EPOCH.checked_add(since));
-    time.ok_or_else(|| format!("{number} is not a number of seconds or milliseconds since 1970"))
 }

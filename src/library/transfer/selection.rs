@@ -9,6 +9,7 @@ pub mod deleted;
 mod preview;
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::io::BufRead;
 use std::mem;
 use std::sync::{Arc, OnceLock};
@@ -157,6 +158,14 @@ pub struct Dumps<'a> {
     is_one_backup: bool,
     skips_settings: bool,
     withholds_tombstones: bool,
+}
+
+impl fmt::Debug for Dumps<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Dumps")
+            .field("store", &self.store)
+            .finish_non_exhaustive()
+    }
 }
 
 /// The dump of a space, and that of its tombstones if the input has one.

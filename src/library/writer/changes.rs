@@ -15,16 +15,16 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, ErrorKind::InvalidData, ErrorKind::NotFound};
 use std::str::FromStr;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use consilience_crdt::model::{PatternId, SpaceName};
 use consilience_crdt::replica::{Position, Record, Theirs};
+use event_listener::{EventListener, Listener};
 use serde::{Deserialize, Serialize};
 
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Writer;
-use super::shared::{Signal, View};
+use super::shared::View;
 use crate::storage::Detail;
 
 /// A batch ends after this many changed patterns, or this many bytes of the log. A watcher reads
@@ -34,7 +34,7 @@ const BATCH_BYTES: Position = 4 * 1024 * 1024;
 
 /// A position in the change feed of a space, valid for one store. Save it with `Display` and
 /// restore it with `FromStr`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Cursor {
     log: u64,
     position: Position,
@@ -93,6 +93,11 @@ pub struct Changes {
 }
 
 impl Changes {
+    /// Whether it is known that no pattern has changed.
+    pub fn is_empty(&self) -> bool {
+        self.patterns.as_ref().is_some_and(Vec::is_empty)
+    }
+
     /// Advances `cursor` to the latest change with calls of `read`, which must not wait for one.
     /// Returns the patterns changed in between, or `None` if any pattern may have changed.
     pub fn collect(
@@ -128,7 +133,7 @@ impl Writer {
         timeout: Duration,
     ) -> Result<Changes> {
         let deadline = Instant::now() + timeout;
-        let mut signal: Option<Arc<Signal>> = None;
+        let mut listener: Option<EventListener> = None;
         loop {
             if !timeout.is_zero() || !self.is_fast_path() {
                 self.commits()?;
@@ -137,19 +142,26 @@ impl Writer {
             let changes = self.next_changes(&view, cursor)?;
 
             let is_at_end = changes.cursor.position >= view.end;
-            let is_empty = changes.patterns.as_ref().is_some_and(Vec::is_empty);
-            if !is_empty || (is_at_end && Instant::now() >= deadline) {
+            if !changes.is_empty() || (is_at_end && Instant::now() >= deadline) {
                 return Ok(changes);
             }
 
             if is_at_end {
-                match signal.take() {
-                    Some(signal) => signal.wait(deadline),
-                    None => signal = Some(self.shared.watchers.subscribe(space)),
+                match listener.take() {
+                    Some(listener) => _ = listener.wait_deadline(deadline),
+                    None => listener = Some(self.shared.watchers.subscribe(space)),
                 }
             }
             cursor = Some(changes.cursor);
         }
+    }
+
+    /// Returns a listener that is woken by the next change to the space, or when the store closes.
+    /// Fails if it is already closed.
+    pub fn subscribe(&self, space: &SpaceName) -> Result<EventListener> {
+        let listener = self.shared.watchers.subscribe(space);
+        self.commits()?;
+        Ok(listener)
     }
 
     /// Returns a view whose end is past all local writes that have returned. Fails if that takes a

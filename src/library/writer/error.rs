@@ -34,7 +34,7 @@ pub struct Error {
 type Source = Arc<AssertUnwindSafe<Box<dyn StdError + Send + Sync>>>;
 
 /// The category of an [`Error`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ErrorKind {
     /// An argument is invalid. Nothing was changed.

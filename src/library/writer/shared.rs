@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Condvar, Mutex, RwLock};
 
-pub use self::watchers::{Signal, Watchers};
+pub use self::watchers::Watchers;
 use consilience_crdt::model::{Actor, Digest, Event, Key, ReplicaId, SpaceName, Versions};
 use consilience_crdt::replica::Position;
 

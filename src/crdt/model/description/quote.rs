@@ -10,6 +10,7 @@ const CHARS_MAX: usize = 2000;
 
 /// A parsed text that belongs to an episode, and disappears with it. The last line of such a text
 /// names the episode, as a JSON string between `⟦` and `⟧`.
+#[derive(Debug)]
 pub struct Quote<'a> {
     /// The id of the quoted episode. Parsing does not check that the id is valid.
     pub episode: String,

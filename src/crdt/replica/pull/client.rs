@@ -20,6 +20,7 @@
 //! is far behind most of the vector every time.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use super::catch_up::CatchUpClient;
 use super::message::{Next, Outcome, Protocol, Request, Response, UNEXPECTED, VersionRow};
@@ -67,6 +68,12 @@ pub struct Client {
     /// The [generation](crate::replica::Storage::generation) of the replica that this client pulls
     /// into.
     generation: Option<u32>,
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").finish_non_exhaustive()
+    }
 }
 
 #[derive(Default)]

@@ -10,6 +10,7 @@
 //! answers `Busy`, because some patterns are ahead of its version vector.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
 use std::io;
 use std::ops::Range;
 
@@ -74,6 +75,12 @@ pub struct Server {
     /// The [generation](crate::replica::Storage::generation) of the replica that this server reads
     /// from.
     generation: Option<u32>,
+}
+
+impl fmt::Debug for Server {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Server").finish_non_exhaustive()
+    }
 }
 
 /// The unsent parts of the current response, which are sent in field order.

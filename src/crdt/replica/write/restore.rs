@@ -21,7 +21,7 @@ use crate::replica::state::Replica;
 use crate::replica::storage::{State, Storage};
 
 /// The actors of one batch of a restore.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct RestoreActors {
     /// The replica behind each actor of the backup. `None` if its entries name several.
     authors: BTreeMap<Actor, Option<ReplicaId>>,

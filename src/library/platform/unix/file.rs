@@ -13,6 +13,7 @@ use rustix::process::{Resource, getrlimit};
 use crate::platform::types::{FileInfo, Lock, Visibility};
 
 /// An open directory.
+#[derive(Debug)]
 pub struct Directory(File);
 
 impl Directory {

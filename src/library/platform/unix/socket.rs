@@ -13,6 +13,7 @@ use std::time::Duration;
 const PATH_MAX: usize = 103;
 
 /// Accepts connections from other processes.
+#[derive(Debug)]
 pub struct Listener(UnixListener);
 
 impl Listener {
@@ -32,6 +33,7 @@ impl Listener {
 }
 
 /// One end of a connection.
+#[derive(Debug)]
 pub struct Stream(UnixStream);
 
 impl Stream {

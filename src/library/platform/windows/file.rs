@@ -36,6 +36,7 @@ const LOCK_OFFSET_HIGH: u32 = 1 << 30;
 const TICKS_PER_SECOND: i64 = 10_000_000;
 
 /// An open directory.
+#[derive(Debug)]
 pub struct Directory(File);
 
 impl Directory {

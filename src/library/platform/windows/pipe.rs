@@ -7,6 +7,7 @@
 //! All I/O is overlapped, which is the only way to give it a timeout.
 
 use std::ffi::OsStr;
+use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::windows::fs::OpenOptionsExt;
@@ -52,6 +53,12 @@ pub struct Listener {
     name: Vec<u16>,
     /// The instance of the pipe to which the next client connects.
     next: File,
+}
+
+impl fmt::Debug for Listener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Listener").finish_non_exhaustive()
+    }
 }
 
 impl Listener {
@@ -108,6 +115,12 @@ pub struct Stream {
     write_timeout: Option<Duration>,
     /// Shared by all handles of the connection.
     is_disconnected: Arc<AtomicBool>,
+}
+
+impl fmt::Debug for Stream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Stream").finish_non_exhaustive()
+    }
 }
 
 #[allow(clippy::unnecessary_wraps, reason = "the setters can fail on Unix")]

@@ -23,7 +23,7 @@ pub struct ConfiguredPeer {
 }
 
 /// Whether a node answers at a configured address.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ConfiguredState {
     /// The address leads to this node only.

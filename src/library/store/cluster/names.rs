@@ -15,7 +15,7 @@ use crate::writer::{ErrorKind, Result};
 const PREFIX: &str = "node/";
 
 /// The names of nodes by their replica ids.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct NodeNames(pub BTreeMap<String, String>);
 
 impl NodeNames {

@@ -1,5 +1,7 @@
 //! [`SpacePolicy`]: whether a space leaves this machine, given all that can limit it.
 
+use std::fmt;
+
 use consilience_crdt::model::SpaceName;
 
 use crate::spaces::{Channel, SavedSpaces, Withheld};
@@ -16,6 +18,14 @@ pub struct SpacePolicy {
     pub(crate) saved: SavedSpaces,
     pub(crate) node: NodeSpaces,
     pub(crate) requested: Option<SpaceName>,
+}
+
+impl fmt::Debug for SpacePolicy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SpacePolicy")
+            .field("store", &self.store)
+            .finish_non_exhaustive()
+    }
 }
 
 /// The spaces that a running node replicates.

@@ -8,7 +8,7 @@ use std::fmt;
 /// Send it as text with [`ToString::to_string`], and read it with [`str::parse`], which needs the
 /// `net` feature. Parsing verifies a checksum, and ignores whitespace and letter case. The `Debug`
 /// output omits the text.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Ticket(pub(crate) String);
 
 impl Ticket {

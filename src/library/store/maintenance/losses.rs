@@ -1,6 +1,7 @@
 //! Tells whether accepting a store's losses can harm other nodes.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::Path;
 
 use consilience_crdt::model::{Digest, SpaceName};
@@ -15,6 +16,14 @@ use crate::writer::{Loss, Result};
 pub struct Losses {
     spaces: BTreeMap<SpaceName, Loss>,
     heard: Heard,
+}
+
+impl fmt::Debug for Losses {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Losses")
+            .field("spaces", &self.spaces.keys())
+            .finish_non_exhaustive()
+    }
 }
 
 impl Losses {

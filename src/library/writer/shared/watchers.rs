@@ -1,62 +1,47 @@
-//! The threads that wait for a change, by space, so that a commit wakes only those of its spaces.
+//! The threads and streams that wait for a change, by space, so that a commit wakes only those of
+//! its spaces.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Condvar, Mutex};
-use std::time::Instant;
+use std::sync::Mutex;
 
 use consilience_crdt::model::SpaceName;
+use event_listener::{Event, EventListener};
 
 use crate::storage::lock;
 
-/// The signal of each space that has been watched since its last change.
+/// An event for each space that has been watched since its last change.
 #[derive(Default)]
-pub struct Watchers(Mutex<BTreeMap<SpaceName, Arc<Signal>>>);
-
-/// Is raised once, by the next change to a space.
-#[derive(Default)]
-pub struct Signal {
-    is_raised: Mutex<bool>,
-    raised: Condvar,
-}
+pub struct Watchers(Mutex<BTreeMap<SpaceName, Event>>);
 
 impl Watchers {
-    /// Call this before reading the space, so that no change falls between the read and the wait.
-    pub fn subscribe(&self, space: &SpaceName) -> Arc<Signal> {
-        lock(&self.0).entry(space.clone()).or_default().clone()
+    /// Returns a listener that the next change to the space wakes. Call this before reading the
+    /// space, so that no change falls between the read and the wait.
+    pub fn subscribe(&self, space: &SpaceName) -> EventListener {
+        lock(&self.0).entry(space.clone()).or_default().listen()
     }
 
     /// Call this after the change has become visible.
     pub fn wake(&self, space: &SpaceName) {
-        if let Some(signal) = lock(&self.0).remove(space) {
-            signal.raise();
+        let event = lock(&self.0).remove(space);
+        if let Some(event) = event {
+            event.notify(usize::MAX);
         }
     }
 
     pub fn wake_all(&self) {
-        for signal in std::mem::take(&mut *lock(&self.0)).values() {
-            signal.raise();
+        let events = std::mem::take(&mut *lock(&self.0));
+        for event in events.values() {
+            event.notify(usize::MAX);
         }
-    }
-}
-
-impl Signal {
-    fn raise(&self) {
-        *lock(&self.is_raised) = true;
-        self.raised.notify_all();
-    }
-
-    /// Blocks until the signal is raised or the deadline passes.
-    pub fn wait(&self, deadline: Instant) {
-        let timeout = deadline.saturating_duration_since(Instant::now());
-        drop(
-            self.raised
-                .wait_timeout_while(lock(&self.is_raised), timeout, |is_raised| !*is_raised),
-        );
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use event_listener::Listener;
+
     use super::*;
     use crate::Store;
 
@@ -65,18 +50,11 @@ mod tests {
         let store = Store::in_memory().unwrap();
         let [busy, _] = ["busy", "idle"].map(|name| store.space(name).unwrap());
         let local = store.local().unwrap();
-        let signals = ["busy", "idle"].map(|name| {
-            local
-                .writer
-                .shared
-                .watchers
-                .subscribe(&SpaceName::new(name).unwrap())
-        });
+        let subscribe = |name| local.writer.subscribe(&SpaceName::new(name).unwrap());
+        let listeners = ["busy", "idle"].map(|name| subscribe(name).unwrap());
 
         busy.cite("tea", ["chat"]).unwrap();
-        assert_eq!(
-            signals.map(|signal| *lock(&signal.is_raised)),
-            [true, false]
-        );
+        let are_woken = listeners.map(|listener| listener.wait_timeout(Duration::ZERO).is_some());
+        assert_eq!(are_woken, [true, false]);
     }
 }

@@ -45,6 +45,8 @@
 //! Operations that delete, overwrite or restore by name or text come in two steps. The first, such
 //! as [`Memory::select_about`], changes nothing, so that the caller can show its result and ask.
 
+#![deny(missing_debug_implementations)]
+
 mod error;
 mod facts;
 mod graph;

@@ -1,6 +1,7 @@
 //! [`Memory`], the handle for the facts in one space.
 
 use std::cmp::Reverse;
+use std::fmt;
 use std::sync::Arc;
 
 use consilience::{Pattern, Space, Store};
@@ -28,6 +29,14 @@ pub struct Memory {
     pub(super) session: Arc<Session>,
     view: ViewCache,
     trash: Arc<ViewCache>,
+}
+
+impl fmt::Debug for Memory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Memory")
+            .field("space", &self.space)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Memory {

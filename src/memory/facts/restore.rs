@@ -16,6 +16,7 @@ use crate::graph::pattern::{Kind, entity_name, searchable_text, statement};
 use crate::graph::view::GraphView;
 
 /// The deleted facts to restore.
+#[derive(Debug)]
 pub struct Selection {
     /// Most recently deleted first. Empty if nothing matches.
     pub memories: Vec<Forgotten>,

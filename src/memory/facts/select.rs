@@ -25,6 +25,7 @@ const STOP_WORDS: [&str; 13] = [
 ];
 
 /// The result of [`Memory::find_fact`].
+#[derive(Debug)]
 #[non_exhaustive]
 pub struct FoundFact {
     /// The pattern of the fact.
@@ -36,7 +37,7 @@ pub struct FoundFact {
 }
 
 /// Options for [`Memory::select_about`], which state how the selection will be used.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct AboutOptions {
     /// The facts will be erased, so deleted facts are selected too, and the name is sought in
     /// every field.
@@ -46,6 +47,7 @@ pub struct AboutOptions {
 }
 
 /// The result of [`Memory::select_about`].
+#[derive(Debug)]
 #[non_exhaustive]
 pub struct About {
     /// The name that the facts are about.

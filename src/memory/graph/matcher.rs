@@ -132,6 +132,7 @@ impl Query {
 }
 
 /// A name or text that matches no candidate, or several different ones.
+#[derive(Debug)]
 pub struct Unresolved {
     wanted: String,
     /// The matching candidates if `is_ambiguous`, otherwise similar ones.

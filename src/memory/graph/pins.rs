@@ -19,7 +19,7 @@ const PREFIX: &str = "pin-";
 pub const TEXT_CHARS_MAX: usize = 1_000;
 
 /// The pins of a user, as they were when they were read.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Pins(BTreeMap<PatternId, Pattern>);
 
 /// The pins that refer to one space.

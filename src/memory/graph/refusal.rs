@@ -12,7 +12,7 @@ use super::view::Entity;
 use crate::error::Result;
 
 /// Something that is about to be written to a space.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Content<'a> {
     /// A text on its own, such as a name, a pattern id or an episode id.

@@ -17,6 +17,7 @@ use crate::sync::sharing::Membership;
 const SHORT_ID_DIGITS: usize = 6;
 
 /// The names of the replicas that have written to a store.
+#[derive(Debug)]
 pub struct Writers {
     own_replica: String,
     names: BTreeMap<String, String>,
@@ -112,6 +113,7 @@ pub fn value_json(value: &FieldValue) -> Value {
 }
 
 /// A belief and its patterns.
+#[derive(Debug)]
 pub struct RankedBelief {
     /// The members, combined into one pattern.
     pub combined: Arc<Pattern>,

@@ -5,6 +5,7 @@
 //! so a colleague's facts do not change the order of the user's own.
 
 use std::cell::RefCell;
+use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use consilience::Pattern;
@@ -30,6 +31,14 @@ pub struct Reader {
     pub(crate) problems: RefCell<Vec<String>>,
 }
 
+impl fmt::Debug for Reader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reader")
+            .field("sources", &self.sources)
+            .finish_non_exhaustive()
+    }
+}
+
 /// One space of a [`Reader`].
 #[derive(Clone)]
 pub struct Source {
@@ -46,6 +55,15 @@ pub struct Source {
     pub(crate) is_attached: bool,
     /// The memories that can have copies of these facts.
     copied_to: Vec<Arc<Shared>>,
+}
+
+impl fmt::Debug for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Source")
+            .field("name", &self.name)
+            .field("memory", &self.memory)
+            .finish_non_exhaustive()
+    }
 }
 
 /// A shared memory and its members, for the duration of a request.

@@ -19,6 +19,7 @@ mod selection;
 mod session;
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
@@ -74,6 +75,12 @@ pub struct Hook {
     reader: Reader,
     /// The project ids of the remotes that the workspace no longer has.
     former_remotes: BTreeSet<u64>,
+}
+
+impl fmt::Debug for Hook {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Hook").finish_non_exhaustive()
+    }
 }
 
 /// Returns the text that a hook adds to an assistant's context. This is a shorthand for

@@ -21,6 +21,7 @@ mod scope;
 mod topic;
 mod write_timeout;
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -87,6 +88,16 @@ pub struct Options {
     pub mcp: Option<Opener>,
 }
 
+impl fmt::Debug for Options {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Options")
+            .field("address", &self.address)
+            .field("alarm_after", &self.alarm_after)
+            .field("space", &self.space)
+            .finish_non_exhaustive()
+    }
+}
+
 impl Options {
     /// Creates the settings for `address`, with no token, no alarm and no MCP.
     pub fn new(address: SocketAddr) -> Self {
@@ -108,6 +119,12 @@ pub struct Server {
     mcp_url: Option<String>,
     token_file: Option<PathBuf>,
     _runtime: Runtime,
+}
+
+impl fmt::Debug for Server {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Server").finish_non_exhaustive()
+    }
 }
 
 impl Server {

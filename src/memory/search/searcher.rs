@@ -7,6 +7,7 @@
 //! store's full-text search.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,6 +61,12 @@ pub struct Searcher {
     catalog: Arc<Catalog>,
     /// `None` if the user has no model directory.
     embeddings: Option<Embeddings>,
+}
+
+impl fmt::Debug for Searcher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Searcher").finish_non_exhaustive()
+    }
 }
 
 /// A result of [`Searcher::search`].

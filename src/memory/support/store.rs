@@ -22,7 +22,7 @@ pub const NODE_KEY_FILE: &str = "network.key";
 pub const PEERS_FILE: &str = "peers.json";
 
 /// A peer, as the node's state file lists it.
-#[derive(Deserialize)]
+#[derive(Debug, Deserialize)]
 pub struct SavedPeer {
     /// The peer id.
     pub id: String,

@@ -7,6 +7,7 @@
 //! therefore adds pins. Authors and names are never removed, so any load adds the missing ones.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::io::{BufRead, Write};
 
 use consilience::{
@@ -93,8 +94,16 @@ pub struct Backup<'a> {
     pins: Pins,
 }
 
+impl fmt::Debug for Backup<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Backup")
+            .field("store", &self.store)
+            .finish_non_exhaustive()
+    }
+}
+
 /// The result of [`Backup::load`].
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Report {
     /// The result for each space.
     pub spaces: Vec<Loaded>,

@@ -32,6 +32,7 @@ const RETRY: Duration = Duration::from_mins(1);
 const PORT_FILE: &str = "router.port";
 
 /// Keeps a port open until this is dropped.
+#[derive(Debug)]
 pub struct OpenPort(Option<(Sender<()>, JoinHandle<()>)>);
 
 /// Asks the router to forward this node's listening port. `report` receives a message for the user

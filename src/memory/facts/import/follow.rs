@@ -35,12 +35,13 @@ const DIRECTORY: &str = "following";
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The setting of a personal store to follow the notes of Claude Code on this machine.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Following {
     store_directory: PathBuf,
 }
 
 /// The thread that [`Following::start`] starts. Dropping it runs one last import.
+#[derive(Debug)]
 pub struct Follower {
     stop: Sender<()>,
     thread: Option<JoinHandle<()>>,

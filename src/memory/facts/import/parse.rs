@@ -14,6 +14,7 @@ pub mod walk;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::iter::from_fn;
@@ -85,6 +86,15 @@ pub struct Import {
     /// The number of notes that were left out because colleagues write them.
     team_notes: usize,
     memory_directories: MemoryDirectories,
+}
+
+impl fmt::Debug for Import {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Import")
+            .field("entities", &self.entities.len())
+            .field("relations", &self.relations.len())
+            .finish_non_exhaustive()
+    }
 }
 
 /// A file that was read for an [`Import`].

@@ -53,6 +53,7 @@ enum Item {
 }
 
 /// The result of [`Memory::import`].
+#[derive(Debug)]
 #[non_exhaustive]
 pub struct Imported {
     /// The number of new entities.

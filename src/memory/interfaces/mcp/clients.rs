@@ -5,7 +5,7 @@
 //! session id.
 
 use std::collections::VecDeque;
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
@@ -31,6 +31,12 @@ const MAX_NAME_CHARS: usize = 64;
 
 /// Opens the memory of one MCP client.
 pub struct Opener(Box<dyn Fn() -> Result<Arc<ClientMemories>, String> + Send + Sync>);
+
+impl fmt::Debug for Opener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Opener").finish_non_exhaustive()
+    }
+}
 
 impl Opener {
     /// Wraps `open`, which runs on a blocking thread. Its errors are sent to the client, and it is

@@ -6,6 +6,7 @@
 //! takes private items out of an addition.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -34,6 +35,14 @@ pub struct ClientMemories {
     root: Mutex<Option<PathBuf>>,
     /// The client's own handles to shared memories, by id.
     handles: Mutex<BTreeMap<String, Handle>>,
+}
+
+impl fmt::Debug for ClientMemories {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClientMemories")
+            .field("primary", &self.primary)
+            .finish_non_exhaustive()
+    }
 }
 
 enum Scope {

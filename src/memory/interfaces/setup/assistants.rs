@@ -3,6 +3,7 @@
 //! An [`Assistant`] stands for one file. The list also has files that are not in use, because undo
 //! must find every file that `setup` may have changed.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
@@ -29,6 +30,15 @@ pub struct Assistant {
     pub(super) contents: Contents,
     /// Whether the user asked for the hooks in `contents`. Otherwise, existing ones are updated.
     pub(super) adds_hooks: bool,
+}
+
+impl fmt::Debug for Assistant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Assistant")
+            .field("name", &self.name)
+            .field("file", &self.file)
+            .finish_non_exhaustive()
+    }
 }
 
 /// What `setup` can edit in a configuration file. A file has one backup, so undo reverts both.

@@ -111,6 +111,7 @@ impl Invocation {
 }
 
 /// The program, store and space that assistants should use.
+#[derive(Debug)]
 pub struct Target {
     launcher: Vec<String>,
     store: PathBuf,

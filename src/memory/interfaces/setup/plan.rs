@@ -1,5 +1,6 @@
 //! Plans the change to one configuration file, and applies exactly what was planned.
 
+use std::fmt;
 use std::path::PathBuf;
 
 use itertools::Itertools;
@@ -19,6 +20,12 @@ pub struct Plan {
     new_text: String,
     diff: Vec<String>,
     effects: Effects,
+}
+
+impl fmt::Debug for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Plan").finish_non_exhaustive()
+    }
 }
 
 impl Plan {
@@ -63,6 +70,14 @@ impl Plan {
 pub struct Planner {
     target: Target,
     import_checker: ImportChecker,
+}
+
+impl fmt::Debug for Planner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Planner")
+            .field("target", &self.target)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Planner {

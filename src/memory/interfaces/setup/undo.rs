@@ -4,6 +4,7 @@
 //! changes is restored byte for byte.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use serde_json::Value;
 
@@ -95,6 +96,14 @@ pub struct Undo<'a> {
     config: Config,
     reverted: Reverted,
     diff: Vec<String>,
+}
+
+impl fmt::Debug for Undo<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Undo")
+            .field("assistant", &self.assistant)
+            .finish_non_exhaustive()
+    }
 }
 
 impl<'a> Undo<'a> {

@@ -39,6 +39,7 @@ pub fn embed_in_background(store: &Store) -> BackgroundEmbedder {
 
 /// The thread that [`embed_in_background`] starts. Keeps the store open. Dropping it waits for the
 /// current batch.
+#[derive(Debug)]
 #[must_use = "the thread stops when this is dropped"]
 pub struct BackgroundEmbedder {
     stop: Arc<AtomicBool>,

@@ -6,6 +6,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,6 +45,12 @@ pub struct Embeddings {
     catalog: Arc<Catalog>,
     directory: ModelDirectory,
     current: Mutex<Option<Arc<ModelEmbeddings>>>,
+}
+
+impl fmt::Debug for Embeddings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Embeddings").finish_non_exhaustive()
+    }
 }
 
 /// The embeddings of a space under one model.

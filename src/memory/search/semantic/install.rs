@@ -4,6 +4,7 @@
 //! the manifest is replaced. An installation that fails before that leaves the previous model in
 //! use. Only files that an installation has created are ever deleted.
 
+use std::fmt;
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,6 +31,12 @@ pub struct Installation {
     directory: ModelDirectory,
     staging: TempDir,
     _lock: LockFile,
+}
+
+impl fmt::Debug for Installation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Installation").finish_non_exhaustive()
+    }
 }
 
 impl ModelDirectory {

@@ -1,6 +1,7 @@
 //! The handle itself, and how it starts or finds the nodes of its stores.
 
 use std::any::Any;
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -33,6 +34,12 @@ pub struct Home {
     pub(super) options: HomeOptions,
     /// Whether this handle has started the personal node for one command.
     has_temporary_node: AtomicBool,
+}
+
+impl fmt::Debug for Home {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Home").finish_non_exhaustive()
+    }
 }
 
 /// The settings of a [`Home`].

@@ -12,6 +12,7 @@ use crate::sync::router::create_ticket;
 use crate::sync::sharing::{Member, PERSONAL, SharedMemory, check_name};
 
 /// A ticket for a shared memory.
+#[derive(Debug)]
 #[non_exhaustive]
 pub struct Invitation {
     /// The memory, whose node is running.

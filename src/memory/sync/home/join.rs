@@ -25,6 +25,7 @@ pub struct JoinOptions {
 }
 
 /// The result of [`Home::join`].
+#[derive(Debug)]
 #[non_exhaustive]
 pub struct JoinedCluster {
     /// The ticket's issuer, or `None` if only a remote was reachable.
@@ -40,6 +41,7 @@ pub struct JoinedCluster {
 }
 
 /// The result of [`Home::join_shared`].
+#[derive(Debug)]
 #[non_exhaustive]
 pub struct JoinedMemory {
     /// The memory, which stays attached even if it has not synced.

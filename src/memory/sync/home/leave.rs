@@ -6,6 +6,7 @@ use crate::sync::remotes::{Link, Location, Remotes};
 use crate::sync::sharing::{Listed, PERSONAL};
 
 /// The result of [`Home::leave`].
+#[derive(Debug)]
 #[non_exhaustive]
 pub struct LeftCluster {
     /// The remotes that stay with the old cluster.

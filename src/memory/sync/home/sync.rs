@@ -18,6 +18,7 @@ use crate::sync::sharing::dialer::Dialer;
 const DIAL_TIME: Duration = Duration::from_secs(3);
 
 /// The result of [`Home::sync`].
+#[derive(Debug)]
 #[non_exhaustive]
 pub struct SyncReport {
     /// The name of each memory that knows other nodes, with those that it has synced with.

@@ -30,6 +30,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_millis(300);
 /// keeps them open.
 ///
 /// Dropping it uploads the remaining writes, which blocks for up to about 5 seconds.
+#[derive(Debug)]
 #[must_use = "dropping this stops the sync"]
 pub struct BackgroundSync {
     /// Dropping this sender starts the last sync.

@@ -1,6 +1,7 @@
 //! [`Remotes`]: adds, lists and removes remotes, and syncs with them.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -45,7 +46,16 @@ pub struct Remotes {
     requested: Option<(String, SpaceName)>,
 }
 
+impl fmt::Debug for Remotes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Remotes")
+            .field("store", &self.store)
+            .finish_non_exhaustive()
+    }
+}
+
 /// The outcome of syncing one memory with one remote.
+#[derive(Debug)]
 #[non_exhaustive]
 pub struct Report {
     /// The memory and the remote.

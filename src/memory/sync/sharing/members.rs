@@ -35,7 +35,7 @@ const AUTHORS_MAX: usize = 3;
 const ROUNDING: Duration = Duration::from_millis(1);
 
 /// The members of a shared memory, as far as this machine knows them.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Membership {
     members: Vec<Member>,
     /// The name of the owner of each machine, by replica id.

@@ -1,6 +1,7 @@
 //! [`SharedMemories`]: creates, attaches, opens and leaves the shared memories of a personal store.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -37,6 +38,12 @@ pub struct SharedMemories {
     open: Mutex<BTreeMap<String, Arc<SharedMemory>>>,
 }
 
+impl fmt::Debug for SharedMemories {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SharedMemories").finish_non_exhaustive()
+    }
+}
+
 /// A memory in the list of a personal store.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -52,7 +59,7 @@ pub struct Listed {
 }
 
 /// The result of [`SharedMemories::open_all`].
-#[derive(Default)]
+#[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Opened {
     /// The attached memories that could be opened, sorted by name.

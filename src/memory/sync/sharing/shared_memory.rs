@@ -1,6 +1,7 @@
 //! One open shared memory.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -30,6 +31,15 @@ pub struct SharedMemory {
     memory: Memory,
     /// `None` if the store was opened without its personal store.
     user: Option<Identity>,
+}
+
+impl fmt::Debug for SharedMemory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SharedMemory")
+            .field("name", &self.name)
+            .field("directory", &self.directory)
+            .finish_non_exhaustive()
+    }
 }
 
 impl SharedMemory {

@@ -106,6 +106,7 @@ impl SupervisorOptions {
 /// let _supervisor = Supervisor::start(memories, options, |message| eprintln!("{message}"))?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+#[derive(Debug)]
 #[must_use = "dropping the supervisor stops it"]
 pub struct Supervisor(Option<(Sender<()>, JoinHandle<()>)>);
 

@@ -23,6 +23,7 @@ use crate::support::store::default_if_too_old;
 
 /// The files that this machine has imported, for
 /// [`Memory::import_tracked`](crate::Memory::import_tracked).
+#[derive(Debug)]
 pub struct ImportLedger {
     directory: PathBuf,
     /// The id of this store's replica. A clone ignores the original's records once it has its own.

@@ -78,6 +78,32 @@ fn beliefs_lists_the_groups_that_the_belief_option_selects() {
 }
 
 #[test]
+fn a_belief_is_listed_under_the_id_that_a_host_serves() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("store");
+    let store = Store::open(&path).unwrap();
+    let space = store.space("default").unwrap();
+    let series = &blake3::hash(b"rain").to_hex()[..32];
+    let continuation = format!("continued-{series}-00001");
+    for (id, episodes) in [("rain", &["1"][..]), (&continuation, &["2", "3"])] {
+        let part = Observation::new(id).episodes(episodes);
+        space.observe(part.embedding("wet", &[1.0, 0.0])).unwrap();
+    }
+    let served = space.inspect().belief_summaries().unwrap();
+    assert_eq!(served.iter().next().unwrap().id(), "rain");
+
+    let table = ok(&path, &["beliefs"]);
+    let row: Vec<_> = table.lines().nth(1).unwrap().split_whitespace().collect();
+    assert_eq!(row[0], "rain");
+    assert!(row[row.len() - 1].starts_with("continued-"), "{table}");
+
+    let listed = &rows(&path, &["beliefs", "--json"])[0];
+    assert_eq!(listed["belief"], "rain");
+    assert_eq!(listed["pattern"], continuation.as_str());
+    assert_eq!(listed["also"], json(r#"["rain"]"#));
+}
+
+#[test]
 fn without_a_terminal_a_wider_selection_is_printed_and_deleted() {
     for command in ["remove", "erase"] {
         let directory = tempfile::tempdir().unwrap();

@@ -7,7 +7,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use consilience::{Change, Cursor, FieldValue, Filter, Hit, Pattern, PatternId, Space, Store};
+use consilience::{
+    Change, Cursor, FieldValue, Filter, Hit, Pattern, PatternGroup, PatternId, Space, Store,
+};
 use consilience_memory::home::RunOptions;
 use consilience_memory::inspect::{RankedBelief, Writers, ranked_beliefs, value_json};
 use consilience_memory::semantic::ModelDirectory;
@@ -433,41 +435,58 @@ pub fn beliefs(similarity: Option<f64>, cli: &Cli) -> Result<()> {
     let space = space_to_read(cli)?;
     let groups = match similarity {
         Some(similarity) => {
-            let groups = space.inspect().groups(similarity)?;
-            groups
-                .into_iter()
-                .map(|group| (group.pattern, group.members))
-                .collect()
+            let groups = space.inspect().groups(similarity)?.into_iter();
+            let listed = |group: PatternGroup| ListedBelief {
+                id: group.pattern.id.clone(),
+                pattern: group.pattern,
+                members: group.members,
+            };
+            groups.map(listed).collect()
         }
         None => current_groups(&space)?,
     };
 
-    let rows = groups.iter().map(|(pattern, members)| {
-        let mut row = cli.row(pattern, None);
-        row["also"] = json!(members[1..]);
+    let rows = groups.iter().map(|belief| {
+        // `also` has the members other than `pattern` in JSON, and other than the id in the table.
+        let shown = if cli.json {
+            &belief.pattern.id
+        } else {
+            &belief.id
+        };
+        let others = belief.members.iter().filter(|member| *member != shown);
+
+        let mut row = cli.row(&belief.pattern, None);
+        row["belief"] = json!(belief.id);
+        row["also"] = json!(Vec::from_iter(others));
         row
     });
-    cli.rows(
-        "pattern=belief label episode_count=episodes confidence also",
-        rows,
-    )
+    cli.rows("belief label episode_count=episodes confidence also", rows)
 }
 
-/// Returns the beliefs of a space, each as a combined pattern and the ids of its members.
-fn current_groups(space: &Space) -> Result<Vec<(Pattern, Vec<PatternId>)>> {
+/// A row of `beliefs`.
+struct ListedBelief {
+    /// The id under which a host serves the belief.
+    id: PatternId,
+    /// The combined members, with the id and the description of the one with the most episodes.
+    pattern: Pattern,
+    members: Vec<PatternId>,
+}
+
+fn current_groups(space: &Space) -> Result<Vec<ListedBelief>> {
     let mut groups = Vec::new();
     for RankedBelief { combined, members } in ranked_beliefs(space)? {
         let representative = &members[0];
-        let mut combined = Arc::unwrap_or_clone(combined);
-        combined.id.clone_from(&representative.id);
-        combined.label.clone_from(&representative.label);
-        combined.text.clone_from(&representative.text);
-        combined.other_texts.clone_from(&representative.other_texts);
-        combined.metadata.clone_from(&representative.metadata);
-        groups.push((
-            combined,
-            members.iter().map(|member| member.id.clone()).collect(),
-        ));
+        let mut pattern = Arc::unwrap_or_clone(combined);
+        let id = std::mem::replace(&mut pattern.id, representative.id.clone());
+        pattern.label.clone_from(&representative.label);
+        pattern.text.clone_from(&representative.text);
+        pattern.other_texts.clone_from(&representative.other_texts);
+        pattern.metadata.clone_from(&representative.metadata);
+        groups.push(ListedBelief {
+            id,
+            pattern,
+            members: members.iter().map(|member| member.id.clone()).collect(),
+        });
     }
     Ok(groups)
 }

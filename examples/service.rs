@@ -2,7 +2,8 @@
 //!
 //! Run `cargo run --example service -- FOLDER [TICKET]`. The program writes an observation every
 //! five seconds, and prints the changes of all nodes as JSON. To add a second node, start it with
-//! another folder and a ticket from `consilience --store FOLDER invite`.
+//! another folder and a ticket from `consilience --store FOLDER invite`. A node needs the
+//! ticket only at its first start.
 
 use std::error::Error;
 use std::time::{Duration, SystemTime};

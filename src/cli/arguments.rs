@@ -124,8 +124,9 @@ pub enum Verb {
     /// A belief is a group of patterns whose embeddings have a cosine similarity to the group's
     /// leader of at least the space's threshold (0.85 by default), read as one pattern. Nodes that
     /// are in sync have the same beliefs, and --belief on `remove`, `erase` and `history` selects
-    /// exactly these groups. Each belief is listed under the id that a server returns for it. In
-    /// JSON, that id is `belief`, and `pattern` is the member with the most episodes.
+    /// exactly these groups. Each belief is listed under its leader's id, as in the library. In
+    /// JSON, that id is `belief`, `pattern` is the member with the most episodes, and `also` has the
+    /// members other than `pattern`.
     Beliefs {
         /// Instead of beliefs, list groups with this minimum cosine similarity, from 0 to 1. They
         /// can differ from the beliefs even at the threshold, and --belief does not use them

@@ -8,16 +8,20 @@
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use event_listener::{Event, EventListener};
 use futures_channel::oneshot;
 
 /// The most threads. Concurrent writes share a commit, so more threads than cores pay off.
 const THREADS_MAX: usize = 64;
 /// A thread ends after this long without a call.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest wait for [`next_tick`].
+const TICK: Duration = Duration::from_millis(250);
 
 static POOL: Pool = Pool::new(THREADS_MAX);
 
@@ -62,6 +66,22 @@ where
     POOL.run(call).await
 }
 
+/// Returns a listener that is woken after a short pause. All listeners share one thread of the pool.
+pub fn next_tick() -> EventListener {
+    static TICKED: Event = Event::new();
+    static IS_SCHEDULED: AtomicBool = AtomicBool::new(false);
+
+    let listener = TICKED.listen();
+    if !IS_SCHEDULED.swap(true, Ordering::SeqCst) {
+        POOL.submit(Box::new(|| {
+            thread::sleep(TICK);
+            IS_SCHEDULED.store(false, Ordering::SeqCst);
+            TICKED.notify(usize::MAX);
+        }));
+    }
+    listener
+}
+
 type Job = Box<dyn FnOnce() + Send>;
 
 struct Pool {
@@ -102,7 +122,8 @@ impl Pool {
     async fn run<T: Send + 'static>(&'static self, call: impl FnOnce() -> T + Send + 'static) -> T {
         let (sender, receiver) = oneshot::channel();
         let job = move || drop(sender.send(catch_unwind(AssertUnwindSafe(call))));
-        let _queued = self.submit(Box::new(job));
+        let number = self.submit(Box::new(job));
+        let _queued = Queued { pool: self, number };
 
         match receiver.await.expect("only this future cancels its job") {
             Ok(result) => result,
@@ -110,7 +131,8 @@ impl Pool {
         }
     }
 
-    fn submit(&'static self, job: Job) -> Queued {
+    /// Queues a job, and returns its number.
+    fn submit(&'static self, job: Job) -> u64 {
         let mut state = self.state();
         if state.queue.len() >= state.idle_threads && state.threads < self.threads_max {
             let thread = thread::Builder::new().name("consilience-pool".into());
@@ -127,7 +149,7 @@ impl Pool {
         state.next_number += 1;
         state.queue.insert(number, job);
         self.has_jobs.notify_one();
-        Queued { pool: self, number }
+        number
     }
 
     /// Runs jobs until none has arrived for [`IDLE_TIMEOUT`].

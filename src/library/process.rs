@@ -17,7 +17,7 @@ mod request;
 mod response;
 mod status;
 
-pub use self::access::Access;
+pub use self::access::{Access, WeakHolder};
 pub use self::calls::{Call, Request};
 pub use self::claim::Claim;
 pub use self::local::{Local, PreparedNetwork};

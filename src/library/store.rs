@@ -53,4 +53,5 @@ pub(crate) use self::space::{parse_ids, timestamped};
 pub(crate) use self::threshold::checked_threshold;
 pub use self::transport::{Replication, Versions};
 pub use self::trash::{Forgotten, HeldBack, Trash};
-pub use self::watch::{Change, Watch, WatchStream};
+pub use self::watch::stream::WatchStream;
+pub use self::watch::{Change, Watch};

@@ -81,6 +81,25 @@ fn a_plain_observation_with_a_wrong_field_is_refused() {
 }
 
 #[test]
+fn a_flattened_observation_loses_no_field() {
+    #[derive(Deserialize, Debug)]
+    struct Request {
+        space: String,
+        #[serde(flatten)]
+        observation: Observation,
+    }
+
+    let mut json = json!({ "space": "s", "id": "p", "source_episodes": ["e"] });
+    let request = Request::deserialize(&json).unwrap();
+    assert_eq!(request.space, "s");
+    assert_eq!(request.observation, Observation::new("p").episodes(["e"]));
+
+    json["confidense"] = json!(1);
+    let error = Request::deserialize(&json).unwrap_err();
+    assert!(error.to_string().contains("unknown field `confidense`"));
+}
+
+#[test]
 fn an_observation_keeps_its_own_form() {
     /// Serde buffers the content of such an enum, and presents it as human-readable.
     #[derive(Deserialize)]

@@ -203,6 +203,25 @@ async fn dropping_the_last_stream_closes_the_store() {
     until(|| Store::open(&directory).is_ok()).await;
 }
 
+#[tokio::test]
+async fn a_stream_pauses_after_an_error_and_recovers() {
+    let (directory, [holder, _]) = both_handles();
+    let attached = Store::options().attached().open(&directory).unwrap();
+    let mut stream = from_now(&attached.space("s").unwrap());
+    holder.store().close();
+
+    let start = std::time::Instant::now();
+    for _ in 0..4 {
+        stream.recv().await.unwrap().unwrap_err();
+    }
+    // Another test can shorten only the first pause.
+    assert!(start.elapsed() >= Duration::from_millis(250));
+
+    let holder = Store::open(&directory).unwrap().space("s").unwrap();
+    holder.cite("tea", ["e"]).unwrap();
+    while next(&mut stream).await != "tea" {}
+}
+
 #[derive(Default)]
 struct Disk {
     is_stalled: AtomicBool,
@@ -310,15 +329,21 @@ fn ten_thousand_streams_need_only_the_threads_of_the_pool() {
 #[test]
 fn the_streams_of_another_process_share_a_thread_outside_the_pool() {
     alone(async {
-        let (_directory, [holder, attached]) = both_handles();
+        let (directory, [holder, attached]) = both_handles();
         // Linux keeps 15 bytes of the name.
         let pollers = || threads("consilience-wat");
         wake_streams(&attached, &holder, 500, || assert!(pollers() <= 1)).await;
 
         let mut stream = from_now(&attached);
-        idle(&mut stream).await;
-        until(|| pollers() == 1).await;
-        drop(stream);
+        for _ in 0..3 {
+            idle(&mut stream).await;
+        }
+        assert!(pollers() <= 1);
+
+        // The thread ends, and does not take the store over before that.
+        drop((stream, attached));
+        holder.store().close();
+        let _reopened = Store::open(&directory).unwrap();
         until(|| pollers() == 0).await;
     });
 }

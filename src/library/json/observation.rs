@@ -1,8 +1,8 @@
-//! Deserializes an [`Observation`], from its own form or from the plain fields of a file.
+//! Deserializes an [`Observation`], either as it serializes or from the plain fields of a file.
 //!
-//! Only a map in a human-readable format can be plain. It has the own form if it has `is_int8`,
-//! which every version serializes. Serde's untagged enums and flattened fields make any format
-//! appear human-readable, so sequences and maps of the own form arrive there too.
+//! Only a map in a human-readable format can be plain. The key `is_int8`, which every version
+//! writes, marks a map as a serialized observation. Serde's untagged enums and flattened fields make
+//! any format appear human-readable, so the readable path accepts serialized observations too.
 
 use std::fmt;
 use std::time::SystemTime;
@@ -18,7 +18,7 @@ use crate::store::Observation;
 /// The form in which an observation serializes.
 #[derive(Deserialize)]
 #[serde(remote = "Observation", rename = "Observation")]
-struct OwnForm {
+struct Serialized {
     pattern: String,
     episodes: Vec<String>,
     label: Option<String>,
@@ -33,22 +33,6 @@ struct OwnForm {
     #[serde(default)]
     episode_times: Vec<(String, SystemTime)>,
 }
-
-/// The fields of [`OwnForm`], for formats that need the names of a struct.
-const OWN_FIELDS: &[&str] = &[
-    "pattern",
-    "episodes",
-    "label",
-    "text",
-    "metadata",
-    "embedding",
-    "is_int8",
-    "confidence",
-    "strength",
-    "weight",
-    "at",
-    "episode_times",
-];
 
 const PLAIN_FIELDS: &str = "`pattern` (or `id`), `episodes`, `confidence`, `strength`, `label`, \
                             `text`, `embedding`, `metadata` and `last_consolidated`";
@@ -75,9 +59,10 @@ struct Others(Map<String, Value>);
 impl<'de> Deserialize<'de> for Observation {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         if deserializer.is_human_readable() {
-            deserializer.deserialize_struct("Observation", OWN_FIELDS, EitherForm)
+            // Asking for a struct would hide the unlisted fields of a flattened observation.
+            deserializer.deserialize_any(EitherForm)
         } else {
-            OwnForm::deserialize(deserializer)
+            Serialized::deserialize(deserializer)
         }
     }
 }
@@ -92,7 +77,7 @@ impl<'de> Visitor<'de> for EitherForm {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, sequence: A) -> Result<Observation, A::Error> {
-        OwnForm::deserialize(SeqAccessDeserializer::new(sequence))
+        Serialized::deserialize(SeqAccessDeserializer::new(sequence))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Observation, A::Error> {

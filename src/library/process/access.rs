@@ -10,7 +10,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::RecvTimeoutError;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
 use std::thread;
 use std::time::Duration;
 
@@ -248,6 +248,11 @@ impl Access {
         })
     }
 
+    /// Returns a handle to the current lock holder, which keeps nothing open.
+    pub fn current_holder(&self) -> WeakHolder {
+        WeakHolder(Arc::downgrade(&self.backend()))
+    }
+
     /// The part of [`Access::call`] that is compiled only once, for all result types.
     fn answer(&self, call: &Call) -> Result<Reply> {
         match self.with_retry(|session| session.call(call)) {
@@ -413,6 +418,26 @@ impl Access {
         drop(old);
         // The store is closed by the thread that finishes the last running call.
         let _ = closed.recv();
+    }
+}
+
+/// One lock holder of a store. A call through it never takes the store over.
+pub struct WeakHolder(Weak<Backend>);
+
+impl WeakHolder {
+    /// Fails unless the lock holder is another process, to which the store is still attached.
+    pub fn call<T: DeserializeOwned>(&self, request: &Request<T>) -> Result<T> {
+        let backend = self.0.upgrade();
+        let Some(Backend::Remote(remote)) = backend.as_deref() else {
+            return Err(Error::new(ErrorKind::Closed, "the store is not attached"));
+        };
+
+        let mut stream = None;
+        let reply = remote.call(&mut stream, &request.call);
+        if let Some(stream) = stream {
+            remote.release(stream);
+        }
+        request.result(Reply::Encoded(reply?))
     }
 }
 

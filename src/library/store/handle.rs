@@ -3,7 +3,7 @@
 pub mod cached;
 mod drops;
 mod first_sync;
-mod long_polls;
+pub mod long_polls;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -57,7 +57,7 @@ struct Inner {
     /// The changes to `feed_counters`.
     counted: Mutex<Journal>,
     first_sync: Mutex<FirstSync>,
-    long_polls: LongPolls,
+    long_polls: Arc<LongPolls>,
     /// The directory that the store was opened in, for `Debug`, which must take no lock.
     opened_in: Option<PathBuf>,
 }
@@ -110,7 +110,7 @@ impl Store {
             feed_counters: Mutex::default(),
             counted: Mutex::default(),
             first_sync: Mutex::default(),
-            long_polls: LongPolls::default(),
+            long_polls: Arc::default(),
             opened_in,
         });
 
@@ -229,7 +229,7 @@ impl Store {
         &self.0.views
     }
 
-    pub(super) fn long_polls(&self) -> &LongPolls {
+    pub(super) fn long_polls(&self) -> &Arc<LongPolls> {
         &self.0.long_polls
     }
 
@@ -304,6 +304,7 @@ impl Store {
     /// with [`ErrorKind::Closed`]. All later calls fail too.
     pub fn close(&self) {
         self.0.access.close();
+        self.0.long_polls.wake_all();
     }
 
     /// Returns the names of all spaces.

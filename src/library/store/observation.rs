@@ -38,6 +38,8 @@ use crate::writer::{Writes, milliseconds};
 /// From JSON and other human-readable formats, an observation deserializes the fields of
 /// [`Store::load_observations`](crate::Store::load_observations), of which only `pattern` or `id`
 /// is required. Any other field is an error, and so is `space`, because the program chooses that.
+/// The values are then stored like those of the methods below. Unlike in a file, a confidence is
+/// thus clamped, and the id is not normalized.
 ///
 /// ```
 /// # use consilience::Observation;
@@ -47,7 +49,8 @@ use crate::writer::{Writes, milliseconds};
 /// # Ok::<(), serde_json::Error>(())
 /// ```
 ///
-/// An observation serializes in a form of its own, which has every field and also deserializes.
+/// An observation serializes in another form, which has all fields. Input with the key `is_int8` is
+/// read in that form, in which unknown fields are ignored.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
 pub struct Observation {
     pub(crate) pattern: String,

@@ -4,7 +4,7 @@
 //! current state. If the cursor cannot be used, it emits a reset and lists every pattern. Delivery
 //! is at least once: resuming from a saved cursor can repeat changes.
 
-mod stream;
+pub mod stream;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
@@ -12,11 +12,10 @@ use std::iter::FusedIterator;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use consilience_crdt::model::{Key, Pattern, PatternId};
+use consilience_crdt::model::{Key, Pattern, PatternId, SpaceName};
 
-pub use self::stream::WatchStream;
 use super::space::Space;
-use crate::process::Call;
+use crate::process::{Call, Request};
 use crate::writer::Changes;
 use crate::writer::{Cursor, Error, ErrorKind, Result};
 
@@ -25,7 +24,7 @@ const WAIT_MAX: Duration = Duration::from_secs(3600);
 /// The pause between two polls of a process that has too many watchers to let this one wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A notification of a local or remote change, yielded by [`Watch`] and [`WatchStream`].
+/// A notification of a local or remote change, yielded by [`Watch`] and [`WatchStream`](crate::WatchStream).
 ///
 /// It serializes as `{"change": "updated", "pattern": …}` with a
 /// [`PlainPattern`](crate::PlainPattern), as `{"change": "removed", "id": …}` or as
@@ -99,19 +98,7 @@ impl Space {
     }
 
     fn changes(&self, cursor: Option<Cursor>, timeout: Duration) -> Result<Changes> {
-        // Round up, or the caller would busy-poll during the last millisecond.
-        let wait = u64::try_from(timeout.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
-        self.call(|space| Call::changes(space, cursor, wait))
-    }
-
-    /// Like [`Space::changes`], but pauses if the lock holder has answered without waiting.
-    fn poll_changes(&self, cursor: Option<Cursor>, timeout: Duration) -> Result<Changes> {
-        let asked = Instant::now();
-        let changes = self.changes(cursor, timeout)?;
-        if changes.is_empty() {
-            sleep(timeout.min(POLL_INTERVAL).saturating_sub(asked.elapsed()));
-        }
-        Ok(changes)
+        self.call(|space| changes_call(space, cursor, timeout))
     }
 
     /// Advances `cursor` to the latest change and returns the ids of the patterns changed in
@@ -123,6 +110,22 @@ impl Space {
     ) -> Result<Option<BTreeSet<PatternId>>> {
         Changes::collect(cursor, |cursor| self.changes(cursor, Duration::ZERO))
     }
+}
+
+fn changes_call(space: SpaceName, cursor: Option<Cursor>, timeout: Duration) -> Request<Changes> {
+    // Round up, or the caller would busy-poll during the last millisecond.
+    let wait = u64::try_from(timeout.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
+    Call::changes(space, cursor, wait)
+}
+
+/// Calls `ask`, and pauses if the lock holder has answered without waiting for `timeout`.
+fn long_poll(timeout: Duration, ask: impl FnOnce() -> Result<Changes>) -> Result<Changes> {
+    let asked = Instant::now();
+    let changes = ask()?;
+    if changes.is_empty() {
+        sleep(timeout.min(POLL_INTERVAL).saturating_sub(asked.elapsed()));
+    }
+    Ok(changes)
 }
 
 impl Watch {
@@ -155,7 +158,8 @@ impl Watch {
             }
 
             let timeout = timeout.saturating_sub(start.elapsed()).min(WAIT_MAX);
-            let Changes { patterns, cursor } = self.space.poll_changes(self.cursor, timeout)?;
+            let Changes { patterns, cursor } =
+                long_poll(timeout, || self.space.changes(self.cursor, timeout))?;
             let Some(patterns) = patterns else {
                 self.resume_cursor = None;
                 self.cursor = Some(cursor);

@@ -117,7 +117,7 @@ pub fn value_json(value: &FieldValue) -> Value {
 pub struct RankedBelief {
     /// The members, combined into one pattern.
     pub combined: Arc<Pattern>,
-    /// At least one. The first has the most episodes, and gives the belief its id and its text.
+    /// At least one. The first has the most episodes, and stands for the belief in listings.
     pub members: Vec<Arc<Pattern>>,
 }
 

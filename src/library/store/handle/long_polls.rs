@@ -55,6 +55,13 @@ impl LongPolls {
         }
     }
 
+    /// Wakes the streams of all spaces.
+    pub fn wake_all(&self) {
+        for poll in lock(&self.0).values() {
+            poll.ended.notify(usize::MAX);
+        }
+    }
+
     /// Removes the poll of a space if no stream waits for it, and returns whether it did.
     pub fn end_if_unused(&self, space: &SpaceName) -> bool {
         let mut polls = lock(&self.0);

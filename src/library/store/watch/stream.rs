@@ -14,8 +14,10 @@ use consilience_crdt::model::SpaceName;
 use event_listener::EventListener;
 use futures_core::{FusedStream, Stream};
 
-use super::{Change, Watch};
-use crate::pool::unblock;
+use super::{Change, Watch, changes_call, long_poll};
+use crate::pool::{next_tick, unblock};
+use crate::process::WeakHolder;
+use crate::store::handle::long_polls::LongPolls;
 use crate::store::space::Space;
 use crate::writer::{Cursor, Result};
 
@@ -25,7 +27,8 @@ const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// An async stream of the changes to a space, returned by [`Watch::into_stream`].
 ///
 /// It yields the same items as [`Watch`], and has the same cursors. It ends when the store is
-/// closed, or after the error for a dropped space. After any other error, the next poll tries again.
+/// closed, or after the error for a dropped space. After any other error, it pauses briefly and
+/// tries again.
 ///
 /// The stream works with any runtime. It reads on the threads of [`unblock`], and needs no thread
 /// while it waits. If another process has the store open, the waiting streams of each space share
@@ -46,7 +49,7 @@ enum State {
     Active(Watch),
     /// The pool has the watcher.
     Reading(Reading),
-    /// All changes have been yielded.
+    /// All changes have been yielded, or the last read has failed.
     Idle(Watch, EventListener),
     Ended,
 }
@@ -59,8 +62,8 @@ enum Found {
     Change(Change),
     /// There is no change until this listener is woken.
     Nothing(EventListener),
-    /// The read is outdated.
-    Unknown,
+    /// There was no change, but nothing would tell of one that has arrived since.
+    ReadAgain,
 }
 
 impl Watch {
@@ -103,7 +106,7 @@ impl Watch {
         match (listener, self.cursor) {
             (Some(listener), _) => Ok(Found::Nothing(listener)),
             (None, Some(cursor)) => self.space.join_long_poll(cursor),
-            (None, None) => Ok(Found::Unknown),
+            (None, None) => Ok(Found::ReadAgain),
         }
     }
 }
@@ -111,24 +114,34 @@ impl Watch {
 impl Space {
     /// Subscribes to the changes after `cursor`, which another process commits.
     fn join_long_poll(&self, cursor: Cursor) -> Result<Found> {
-        let start = || {
-            let space = self.clone();
-            let thread = thread::Builder::new().name("consilience-watch".into());
-            thread.spawn(move || space.long_poll(cursor)).map(drop)
-        };
-        let listener = self.store.long_polls().join(&self.name, cursor, start)?;
-        Ok(listener.map_or(Found::Unknown, Found::Nothing))
-    }
-
-    /// Wakes the streams of this space after the next change. Ends earlier if none waits any more.
-    fn long_poll(&self, mut cursor: Cursor) {
         let polls = self.store.long_polls();
-        while !polls.end_if_unused(&self.name) {
-            match self.poll_changes(Some(cursor), LONG_POLL_TIMEOUT) {
-                Ok(changes) if changes.is_empty() => cursor = changes.cursor,
-                // If an error lasts, the reads of the streams report it.
-                _ => return polls.end(&self.name),
-            }
+        // With a handle of the store, the thread would keep that open.
+        let holder = self.store.access().current_holder();
+        let start = || {
+            let (space, polls) = (self.name.clone(), polls.clone());
+            let thread = thread::Builder::new().name("consilience-watch".into());
+            thread
+                .spawn(move || wake_after_change(&holder, &space, cursor, &polls))
+                .map(drop)
+        };
+        let listener = polls.join(&self.name, cursor, start)?;
+        Ok(listener.map_or(Found::ReadAgain, Found::Nothing))
+    }
+}
+
+/// Wakes the streams of a space after the next change. Ends earlier if none waits any more.
+fn wake_after_change(
+    holder: &WeakHolder,
+    space: &SpaceName,
+    mut cursor: Cursor,
+    polls: &LongPolls,
+) {
+    while !polls.end_if_unused(space) {
+        let call = changes_call(space.clone(), Some(cursor), LONG_POLL_TIMEOUT);
+        match long_poll(LONG_POLL_TIMEOUT, || holder.call(&call)) {
+            Ok(changes) if changes.is_empty() => cursor = changes.cursor,
+            // After an error, the streams find the new lock holder, or report that there is none.
+            _ => return polls.end(space),
         }
     }
 }
@@ -151,6 +164,12 @@ impl WatchStream {
         if !watch.has_ended {
             self.state = State::Active(watch);
         }
+    }
+
+    /// Takes the watcher back, and reads again only when `listener` is woken.
+    fn wait(&mut self, watch: Watch, listener: EventListener) {
+        self.cursor = watch.cursor();
+        self.state = State::Idle(watch, listener);
     }
 }
 
@@ -175,21 +194,21 @@ impl Stream for WatchStream {
                         self.state = State::Reading(reading);
                         return Poll::Pending;
                     };
-                    let item = match found {
-                        Ok(Found::Change(change)) => Some(Ok(change)),
-                        Err(error) => watch.fail(error),
-                        Ok(Found::Nothing(listener)) => {
-                            self.cursor = watch.cursor();
-                            self.state = State::Idle(watch, listener);
-                            continue;
-                        }
-                        Ok(Found::Unknown) => {
+                    match found {
+                        Ok(Found::Change(change)) => {
                             self.resume(watch);
-                            continue;
+                            return Poll::Ready(Some(Ok(change)));
                         }
-                    };
-                    self.resume(watch);
-                    return Poll::Ready(item);
+                        Ok(Found::Nothing(listener)) => self.wait(watch, listener),
+                        Ok(Found::ReadAgain) => self.resume(watch),
+                        Err(error) => {
+                            let item = watch.fail(error);
+                            if !watch.has_ended {
+                                self.wait(watch, next_tick());
+                            }
+                            return Poll::Ready(item);
+                        }
+                    }
                 }
                 State::Idle(watch, mut listener) => {
                     if Pin::new(&mut listener).poll(context).is_pending() {

@@ -8,7 +8,7 @@
 //! A history has 30 to 90 steps, from a random subset of these kinds:
 //!
 //! - reports, manual writes, repeated citations, placed and dropped tenants, and compactions;
-//! - removals and their undoing, retractions, deleted episodes, and erasures;
+//! - removals and their undoing, retractions, deleted episodes, a retention job, and erasures;
 //! - dumps during which other steps happen, loads and restores;
 //! - pulls and catch-ups that may break off, and a shared folder;
 //! - restarts, kills between any two changes to the log, full disks, temporary read errors,
@@ -16,8 +16,8 @@
 //!
 //! A node that passes `verify` must keep its promises, and its dump must load into an equal store.
 //! No read of a tenant may queue a job for the writer thread. In the end, all nodes must agree, and
-//! a removed belief must return once most of its evidence is new, unless it was removed forever. A
-//! failure prints a shrunk history. `docs/evidence.md` says what the model leaves out.
+//! a removed belief must return once most of its evidence is new, unless it was removed forever, and
+//! then stay under retention. A failure prints a shrunk history. `docs/evidence.md` says what the model leaves out.
 
 mod checks;
 mod cluster;

@@ -50,6 +50,6 @@ pub use pattern::contribution::Contribution;
 pub use pattern::large::large_episodes;
 pub use pattern::limits::PackingLimits;
 pub use pattern::value::{Field, FieldValue, WrittenValue};
-pub use pattern::{EpisodeForm, Growth, Pattern, Snapshot, Sources};
+pub use pattern::{Edit, EditKind, EpisodeForm, Pattern, Snapshot, Sources};
 pub use planned::Planned;
 pub use size::{Size, TotalSize};

@@ -18,7 +18,7 @@ mod reads;
 mod retractor;
 mod survivors;
 
-pub use self::continuations::{continuations, find_continuations};
+pub use self::continuations::SeriesEnds;
 pub use self::eraser::Eraser;
 pub use self::reads::Shows;
 pub use self::retractor::{EngineWrites, Retractor, SpaceErasure};

@@ -16,6 +16,7 @@ mod handle;
 mod matches;
 mod overlay;
 mod reconcile;
+mod remainders;
 mod run;
 mod series;
 mod unsaved;

@@ -257,7 +257,7 @@ impl Search {
         }
         for number in index.large()? {
             if let Some(id) = index.pattern(number)?
-                && self.writer.cites_any(space, &id, episodes)?
+                && !self.writer.cited(space, &id, episodes)?.is_empty()
             {
                 numbers.push(number);
             }

@@ -56,6 +56,11 @@
 //!     or if it needs evidence that an earlier version has recorded and that may be backlog. Such
 //!     evidence counts only if there are covered patterns, and the latest of their times, if they
 //!     have any, is not before the removal.
+//! 11. Evidence keeps its weight when its episode is deleted. An old episode leaves a
+//!     **placeholder**. A reported one leaves its digest, unless the removal has no time. Earlier
+//!     versions ignore these digests, so a candidate is overruled if it returns in those versions
+//!     and not in this one. What was deleted before a removal is not old evidence for it: removing
+//!     a pattern again drops the digests of new evidence from its own tombstone.
 //!
 //! Readers hide an unconfirmed, suppressed or overruled pattern, apart from a manual opinion on it,
 //! and feeds do not store such a report. They never undo an overruled pattern. A report that
@@ -68,9 +73,11 @@
 //!   ones. Their episodes are recorded until the tombstone holds about 16,384 episodes. Beyond
 //!   that, a survivor keeps any retracted episode that an offline engine adds.
 //! - A deletion or an erasure can destroy a pattern's embedding while an offline engine adds
-//!   episodes to it. If the user removes such a pattern, feeds drop its episodes from all reports,
-//!   but any other episode can start the belief again. Beyond the limits on survivors, its
-//!   tombstone applies only to its own id.
+//!   episodes to it. A later report can give the pattern an embedding again. If the user removes it
+//!   first, feeds drop its episodes from all reports, but any other episode can start the belief
+//!   again. Beyond the limits on survivors, its tombstone applies only to its own id.
+//! - The episodes that an offline engine wrote count as old only once a feed has undone them. Those
+//!   that are deleted before that do not count at all.
 //! - If an offline engine adds an episode to a pattern whose embedding was erased, the removal of a
 //!   similar pattern hides that episode only if the removed pattern cited it.
 //! - An episode whose id has more than 250 bytes never counts as new evidence.
@@ -102,7 +109,7 @@ pub use self::content::{
     real_label,
 };
 pub use self::coverage::{CoveredPattern, Overrides, Related};
-pub use self::deleted::{ErasedHeader, Retraction};
+pub use self::deleted::{ErasedHeader, NewDeletions, Retraction};
 pub use self::erased::Erased;
 pub use self::evidence::{Admission, EpisodeTimes, Evidence};
 pub use self::exemptions::SharedEpisodes;

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use consilience::testing::{pull, with_tombstones};
 use consilience::{Feed, Observation, Space, Store};
 
 use crate::{allocated, assert_growth, exclusive};
@@ -136,27 +137,41 @@ fn a_report_does_not_read_the_earlier_patterns_of_a_belief() {
 }
 
 #[test]
-fn a_deletion_reads_a_large_belief_only_once() {
-    const SIZE: usize = 5_000;
+fn a_deletion_and_a_listing_do_not_read_a_large_belief_on_any_node() {
+    const SIZE: usize = 10_000;
     let _guard = exclusive();
-    let (space, feed) = feed_by_meaning();
-    let report = |numbers| {
-        let rain = Observation::new("rain").episodes(episodes(numbers));
-        assert_eq!(feed.report([rain.vector(&[1.0, 0.0])]).unwrap().changed, 1);
-    };
-    let delete = |numbers| {
-        let maintenance = space.store().maintenance();
-        assert!(
-            maintenance
-                .retract_episodes("s", episodes(numbers))
-                .unwrap()
-        );
-    };
-    report(0..SIZE);
-    report(SIZE..SIZE + 2);
-    delete(0..1);
+    let [(space, feed), (peer, _)] = [(); 2].map(|()| feed_by_meaning());
+    let rain = Observation::new("rain").episodes(episodes(0..SIZE));
+    assert_eq!(feed.report([rain.vector(&[1.0, 0.0])]).unwrap().changed, 1);
 
-    let deletion = allocated(|| delete(SIZE..SIZE + 2));
+    let count = |space: &Space| {
+        let beliefs = space.inspect().belief_summaries().unwrap();
+        beliefs.get("rain").unwrap().episode_count
+    };
+    // Returns the cost on each node.
+    let delete = |numbers: Range<usize>| {
+        let left = SIZE - numbers.end;
+        let here = allocated(|| {
+            let maintenance = space.store().maintenance();
+            assert!(
+                maintenance
+                    .retract_episodes("s", episodes(numbers))
+                    .unwrap()
+            );
+            assert_eq!(count(&space), left);
+        });
+        for name in with_tombstones("s").unwrap() {
+            pull(peer.store(), space.store(), &name, usize::MAX).unwrap();
+        }
+        [here, allocated(|| assert_eq!(count(&peer), left))]
+    };
+    delete(0..1_000);
+    delete(1_000..1_001);
+
+    let costs = delete(1_001..1_003);
     let read = allocated(|| drop(space.get("rain").unwrap()));
-    assert!(deletion < read * 3 / 2, "{deletion} bytes, a read {read}");
+    assert!(
+        costs.iter().all(|cost| *cost < read / 4),
+        "{costs:?} bytes, a read {read}"
+    );
 }

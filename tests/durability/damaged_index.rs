@@ -74,7 +74,8 @@ fn every_access_rebuilds_a_corrupt_index() {
         }),
         ("citation", |writer, space| {
             Ok(writer
-                .cites_any(space, &pattern("p"), &episodes(&["e"]))?
+                .cited(space, &pattern("p"), &episodes(&["e"]))?
+                .contains("e")
                 .into())
         }),
         // The write that meets the damage is rolled back.

@@ -3,6 +3,8 @@
 
 mod continued;
 mod lasting;
+mod remainders;
+mod retention;
 mod shared_episodes;
 mod without_embedding;
 

@@ -3,6 +3,7 @@
 mod backups;
 mod beliefs;
 mod edits;
+mod retention;
 mod syncs;
 
 use std::collections::BTreeMap;
@@ -191,7 +192,11 @@ impl Cluster {
             ErrorKind::Damaged => self.has_damage && action != Action::Check,
             // An erasure cannot ask the configured peers for their confirmations.
             ErrorKind::NotConnected => {
-                self.nodes[node].is_placed && !matches!(action, Action::Check | Action::Forget(_))
+                self.nodes[node].is_placed
+                    && !matches!(
+                        action,
+                        Action::Check | Action::Forget(_) | Action::Retain(_)
+                    )
             }
             ErrorKind::NotFound => action == Action::EraseTenant,
             _ => is_failing,
@@ -202,6 +207,10 @@ impl Cluster {
         match action {
             Action::Learn(topic) => self.learn(node, tenant, Subject::Topic(topic), 2)?,
             Action::Overhear(choice) => self.overhear(node, tenant, choice)?,
+            Action::Reconsider => {
+                self.nodes[node].revision += 1;
+                self.report(node, tenant)?;
+            }
             Action::WriteNote(topic) => self.write_note(node, tenant, topic)?,
             Action::CiteAgain(choice) => self.cite_again(node, tenant, choice)?,
             Action::RemoveNote(topic) => self.remove_note(node, tenant, topic)?,
@@ -213,6 +222,7 @@ impl Cluster {
             Action::Retract(choice) => self.retract(node, tenant, choice)?,
             Action::Forget(choice) => self.forget(node, tenant, choice, 1)?,
             Action::ForgetMany(choice) => self.forget(node, tenant, choice, 3)?,
+            Action::Retain(count) => self.retain(node, tenant, count)?,
             Action::EraseTenant => self.erase_tenant(node, tenant)?,
             Action::DropTenant => self.drop_tenant(node, tenant)?,
             Action::AddTenant(peer) => self.add_tenant(node, tenant, peer)?,
@@ -373,6 +383,9 @@ impl Cluster {
         }
         self.converge();
         self.check_opinions();
+        for (node, tenant) in iproduct!(0..NODES, 0..TENANTS.len()) {
+            self.check_healed(node, tenant).unwrap();
+        }
 
         self.add_evidence_up_to_tie();
 
@@ -385,9 +398,21 @@ impl Cluster {
             self.learn(old % NODES, tenant, subject, old + old / 6 + 2)
                 .unwrap();
         }
-        if !removed.is_empty() {
-            self.converge();
+        if removed.is_empty() {
+            return;
         }
+        self.converge();
+
+        // It then stays, although retention leaves it with fewer episodes than were removed. Unless
+        // the second node pulls, it even deletes all that it has, and has to start the belief again.
+        for (node, &(tenant, subject)) in iproduct!(0..2, &removed) {
+            self.learn(node, tenant, subject, 2).unwrap();
+            if !self.is_removed_by_meaning(tenant, subject) {
+                self.perform((node + 1, tenant, Action::Pull(node)));
+            }
+            self.perform((node + 1, tenant, Action::Retain(2)));
+        }
+        self.converge();
     }
 
     /// Checks that the beliefs of nodes that have converged hold the last opinion of each engine.

@@ -119,6 +119,8 @@ pub struct Node {
     pub settings: ConnectionSettings,
     /// The episodes that the engine has. They survive the loss of the store.
     pub found: BTreeSet<usize>,
+    /// How often the engine has changed its mind.
+    pub revision: usize,
     pub dropped: BTreeSet<usize>,
     /// Whether this process has had a full disk, after which it retries some work only later.
     pub was_full: bool,
@@ -155,6 +157,7 @@ impl Node {
             directory,
             settings,
             found: BTreeSet::new(),
+            revision: 0,
             dropped: BTreeSet::new(),
             was_full: false,
             is_placed: false,

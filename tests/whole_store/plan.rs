@@ -17,6 +17,8 @@ pub enum Action {
     Learn(usize),
     /// The engine finds an episode that another engine may have too.
     Overhear(usize),
+    /// The engine changes its confidences without finding anything new.
+    Reconsider,
     WriteNote(usize),
     /// Cites an episode that a note already has.
     CiteAgain(usize),
@@ -32,6 +34,8 @@ pub enum Action {
     Forget(usize),
     /// Deletes several episodes in one call, among others that were never stored.
     ForgetMany(usize),
+    /// A retention job deletes all but this many of the newest episodes of the topics.
+    Retain(usize),
     EraseTenant,
     DropTenant,
     /// Adds a dropped tenant again, and pulls it from a node.
@@ -68,7 +72,7 @@ pub enum Action {
 }
 
 /// One action of each kind, with its weight.
-fn actions(random: &mut Random, node: usize) -> [(Action, usize); 36] {
+fn actions(random: &mut Random, node: usize) -> [(Action, usize); 38] {
     let topic = usize::from(random.percent(25));
     let peer = (node + 1 + random.below(NODES - 1)) % NODES;
     let any = random.below(60);
@@ -88,6 +92,8 @@ fn actions(random: &mut Random, node: usize) -> [(Action, usize); 36] {
         (Action::Retract(any), 5),
         (Action::Forget(any), 3),
         (Action::ForgetMany(any), 2),
+        (Action::Retain(any % 5), 3),
+        (Action::Reconsider, 2),
         (Action::EraseTenant, 1),
         (Action::DropTenant, 3),
         (Action::AddTenant(peer), 6),
@@ -113,12 +119,12 @@ fn actions(random: &mut Random, node: usize) -> [(Action, usize); 36] {
 }
 
 /// Kinds of action whose rules interact, and which a random subset would rarely have together.
-const THEMES: [fn(Action) -> bool; 12] = {
+const THEMES: [fn(Action) -> bool; 14] = {
     use Action::{
         AddTenant, BringBack, CiteAgain, Compact, Crash, DropTenant, Dump, DumpSlowly, EraseBelief,
         EraseNote, EraseTenant, FailRead, Forget, ForgetMany, Learn, LoseIndex,
-        LoseLogFileAndIndex, Overhear, RemoveBelief, RemoveNote, Restart, Restore, Retract,
-        WriteNote,
+        LoseLogFileAndIndex, Overhear, Reconsider, RemoveBelief, RemoveForever, RemoveNote,
+        Restart, Restore, Retain, Retract, WriteNote,
     };
     [
         |action| matches!(action, Learn(_) | Overhear(_) | Retract(_)),
@@ -128,6 +134,13 @@ const THEMES: [fn(Action) -> bool; 12] = {
             matches!(
                 action,
                 WriteNote(_) | EraseNote(_) | DropTenant | AddTenant(_)
+            )
+        },
+        |action| matches!(action, Learn(_) | Reconsider | Retain(_)),
+        |action| {
+            matches!(
+                action,
+                Learn(_) | RemoveBelief(_) | RemoveForever(_) | Retain(_)
             )
         },
         |action| matches!(action, WriteNote(_) | Compact | LoseLogFileAndIndex(_)),

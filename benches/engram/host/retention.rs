@@ -17,7 +17,9 @@ pub const DELETED: [usize; 3] = [0, 100_000, 1_000_000];
 const TENANT: &str = "tenant";
 const KEPT_PER_BELIEF: usize = 8_000;
 const REPEATED_PER_BELIEF: usize = 1_296;
-const SAMPLES: usize = 10;
+/// The episodes of a large deletion.
+const MANY: usize = 1_000;
+const SAMPLES: usize = 30;
 /// The health check is read after each of this many deletions, one a second.
 const HEALTH_CHECKS: usize = 30;
 const ADDRESSES: [&str; 2] = ["/ip4/127.0.0.1/tcp/47471", "/ip4/127.0.0.1/tcp/47472"];
@@ -77,22 +79,41 @@ pub fn retain(name: &str, directory: &Path) -> Result<Vec<(&'static str, f64)>> 
     })?;
 
     let mut engine = Engine::new(3);
-    let mut runs = Vec::new();
-    for _ in 0..=SAMPLES {
-        let run = engine.run(EPISODES_PER_RUN);
-        server.report(TENANT, &run)?;
-        runs.push(run);
-    }
-    let forget_run = mean(|| forget_all(&mut *server, &runs.remove(0)))?;
-    list(&*server, TENANT)?;
+    let mut forget_runs = |episodes_per_belief| {
+        let mut runs = report_runs(&mut *server, &mut engine, episodes_per_belief)?;
+        mean(|| {
+            forget_all(&mut *server, &runs.remove(0))?;
+            list(&*server, TENANT)
+        })
+    };
+    let forget_run = forget_runs(EPISODES_PER_RUN)?;
+    let forget_many = forget_runs(MANY / BELIEFS)?;
 
     Ok(vec![
         ("first listing, ms", first_listing),
         ("a report that repeats 25,920 episodes, ms", repeat),
         ("one `forget` and a listing, ms", forget_one),
-        ("`forget` of the 40 episodes of one run, ms", forget_run),
+        (
+            "`forget` of the 40 episodes of one run, and a listing, ms",
+            forget_run,
+        ),
+        ("`forget` of 1,000 episodes, and a listing, ms", forget_many),
         ("memory, MB", memory("VmRSS:")?),
     ])
+}
+
+/// Reports one run for each call of [`mean`], and lists the beliefs.
+fn report_runs(
+    server: &mut dyn Server,
+    engine: &mut Engine,
+    episodes: usize,
+) -> Result<Vec<Vec<Update>>> {
+    let runs: Vec<_> = (0..=SAMPLES).map(|_| engine.run(episodes)).collect();
+    for run in &runs {
+        server.report(TENANT, run)?;
+    }
+    list(server, TENANT)?;
+    Ok(runs)
 }
 
 fn forget_all(server: &mut dyn Server, run: &[Update]) -> Result {
@@ -141,11 +162,32 @@ pub fn replicate(directory: &Path) -> Result<Vec<(&'static str, f64)>> {
         failed += u32::from(node.health().is_err() || peer.health().is_err());
         thread::sleep(next.saturating_duration_since(Instant::now()));
     }
+    let forget_one = mean(forget)?;
+
+    // The peer learns the ids of deleted episodes from their retractions, which uncited ones lack.
+    let mut runs = kept().split_off(1);
+    let mut uncited = Engine::new(4);
+    let mut forget_run = |cited: usize| {
+        let mut ids: Vec<_> = uncited
+            .run(EPISODES_PER_RUN)
+            .into_iter()
+            .flat_map(|update| update.episodes)
+            .collect();
+        for (index, id) in ids.iter_mut().take(cited).enumerate() {
+            let belief = index % runs.len();
+            *id = runs[belief].episodes.pop().ok_or("too few episodes")?;
+        }
+        assert!(here.forget(ids)?);
+        wait();
+        Ok(())
+    };
+    let all_cited = mean(|| forget_run(BELIEFS * EPISODES_PER_RUN))?;
+    let half_cited = mean(|| forget_run(BELIEFS * EPISODES_PER_RUN / 2))?;
+
     Ok(vec![
-        (
-            "one `forget` and a listing on both nodes, ms",
-            mean(forget)?,
-        ),
+        ("one `forget` and a listing on both nodes, ms", forget_one),
+        ("the same for 40 episodes, ms", all_cited),
+        ("the same if half are cited by nothing, ms", half_cited),
         ("failed health checks", failed.into()),
     ])
 }

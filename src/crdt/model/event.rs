@@ -187,6 +187,19 @@ struct Fields {
 }
 
 impl Event {
+    /// Iterates over the episodes that the event removes by name. The removal of a whole entry
+    /// names none.
+    pub fn removed_episodes(&self) -> impl Iterator<Item = &EpisodeId> {
+        let named = self
+            .removes
+            .values()
+            .filter_map(|removed| match &removed.parts {
+                Parts::Some { episodes, .. } => Some(episodes),
+                Parts::All => None,
+            });
+        named.flatten()
+    }
+
     /// Attaches the referenced content blobs that the event does not carry yet, if `find` has them.
     pub fn add_contents<'a>(&mut self, find: impl Fn(&Digest) -> Option<&'a Content>) {
         for content in self.writes.contents().filter_map(|digest| find(&digest)) {

@@ -20,12 +20,14 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
+use self::limits::PackingLimits;
 use self::packed::PackedEpisodes;
 use self::provenance::{Provenance, writes};
 use super::description::quote::Quote;
 use super::description::{Content, Description};
 use super::embedding::{Embedding, are_similar, mean};
 use super::entries::Entries;
+use super::event::Event;
 use super::ids::{Digest, EpisodeId, Label, PatternId, ReplicaId, Text};
 use super::metadata::Metadata;
 use super::observation::Observation;
@@ -130,16 +132,63 @@ impl Sources {
     }
 }
 
-/// The change to a pattern in which engines have only added episodes and replaced their opinions.
+/// The net effect of some events that have changed no description of a pattern.
 #[derive(Debug)]
-pub struct Growth {
-    /// The episodes that the new events cite. The pattern may have cited some of them before.
+pub struct Edit {
+    /// The most intrusive kind among the events.
+    pub kind: EditKind,
+    /// The episodes that the events cite, even if a later one removes them. The pattern may have
+    /// cited some of them before.
     pub added: BTreeSet<EpisodeId>,
-    /// The number of all episodes. It can differ from that implied by `added` if the pattern was
-    /// changing while it was read.
+    /// The episodes that the events remove from an entry. Another entry may still cite them.
+    pub removed: BTreeSet<EpisodeId>,
+    /// The number of all episodes. It can differ from that implied by the two sets, also because
+    /// the pattern was changing while it was read.
     pub episode_count: usize,
     /// The current opinions and descriptions.
     pub entries: Entries,
+}
+
+/// What the events of an [`Edit`] do, from the least to the most intrusive.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum EditKind {
+    /// Engines add episodes, and replace their opinions.
+    Growth,
+    /// Episodes or opinions are removed.
+    Removal,
+    /// Episodes or opinions are written manually.
+    ManualWrite,
+}
+
+impl Edit {
+    /// Starts an edit without events, of a pattern that ends up with this count and these entries.
+    pub fn new(episode_count: usize, entries: Entries) -> Self {
+        Self {
+            kind: EditKind::Growth,
+            added: BTreeSet::new(),
+            removed: BTreeSet::new(),
+            episode_count,
+            entries,
+        }
+    }
+
+    /// Adds an event, which must name all the episodes that it removes.
+    pub fn add(&mut self, event: Event) {
+        let removes_manual_entry = event.removes.keys().any(|dot| !dot.actor.is_engine());
+        self.removed.extend(event.removed_episodes().cloned());
+
+        let kind = if event.writes.is_empty() {
+            EditKind::Removal
+        } else if !event.dot.actor.is_engine() {
+            EditKind::ManualWrite
+        } else if removes_manual_entry || !self.removed.is_empty() {
+            EditKind::Removal
+        } else {
+            EditKind::Growth
+        };
+        self.kind = self.kind.max(kind);
+        self.added.extend(event.writes.episodes);
+    }
 }
 
 impl Pattern {
@@ -226,25 +275,44 @@ impl Pattern {
 
     /// Brings an earlier state of a pattern up to date. Returns `None` if the pattern has to be
     /// read again instead.
-    pub fn grown(mut self, growth: &Growth) -> Option<Self> {
-        // The first entry of an engine changes how the manual episodes are listed.
-        if self.sources.has_manual_writes && self.sources.manual_episodes.is_none() {
+    pub fn edited(mut self, edit: &Edit) -> Option<Self> {
+        // An edit does not say how the list of manual episodes changes, or what was redacted.
+        let Sources {
+            has_manual_writes,
+            manual_episodes,
+            is_redacted,
+            ..
+        } = &*self.sources;
+        let is_applicable = match edit.kind {
+            EditKind::Growth => !has_manual_writes || manual_episodes.is_some(),
+            EditKind::Removal => !has_manual_writes && manual_episodes.is_none() && !is_redacted,
+            EditKind::ManualWrite => false,
+        };
+        if !is_applicable {
             return None;
         }
 
-        let count = if let EpisodeForm::Packed(packed) = &mut self.sources.form {
-            packed.extend(&growth.added);
-            packed.len()
+        if let EpisodeForm::Packed(packed) = &mut self.sources.form {
+            packed.extend(&edit.added);
+            packed.remove(&edit.removed);
+            if packed.len() <= PackingLimits::current().large_pattern {
+                return None;
+            }
         } else {
-            self.episodes.extend(growth.added.iter().cloned());
-            self.episodes.len()
-        };
-        let opinions = newest_opinions(growth.entries.opinions());
+            self.episodes.extend(edit.added.iter().cloned());
+            for episode in &edit.removed {
+                self.episodes.remove(episode);
+            }
+        }
+
+        let opinions = newest_opinions(edit.entries.opinions());
         self.sources.opinions = opinions.into_values().collect();
         (self.confidence, self.strength) = summaries(&self.sources.opinions);
-        self.observed_at = last_observed(&growth.entries, &self.sources.opinions);
-        self.sources.provenance.update_authors(&growth.entries);
-        (count == growth.episode_count).then_some(self)
+        self.observed_at = last_observed(&edit.entries, &self.sources.opinions);
+        self.sources.provenance.update_authors(&edit.entries);
+
+        // The pattern has all the episodes that are left here, so equal counts mean equal sets.
+        (self.episode_count() == edit.episode_count).then_some(self)
     }
 
     /// Returns the pattern that `observation` would create if `replica` wrote it at the time `now`.

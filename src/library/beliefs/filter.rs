@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use consilience_crdt::model::{EpisodeId, Part, Pattern, PatternId, Snapshot};
+use consilience_crdt::model::{Edit, EpisodeId, Part, Pattern, PatternId, Snapshot};
 
 use super::groups::Groups;
 use crate::tombstone::{
@@ -27,6 +27,8 @@ pub struct BeliefFilter {
     changed_tombstones: BTreeSet<PatternId>,
     /// The erased episodes as of the last update.
     checked: Arc<Erased>,
+    /// The deleted episodes that the patterns are known not to cite.
+    pub redacted: Option<Arc<Erased>>,
     /// For each pattern, the ids of the tombstones that have its id or its meaning.
     related: BTreeMap<PatternId, BTreeSet<PatternId>>,
     /// The patterns to which engines have added erased episodes, and the patterns that deletions
@@ -47,11 +49,16 @@ impl BeliefFilter {
         !self.changed_tombstones.is_empty()
     }
 
-    /// Notes a change to a pattern for the next update. If an engine has only `added` episodes, the
-    /// others need not be compared with the erased ones again.
-    pub fn note_change(&mut self, id: &PatternId, added: Option<&BTreeSet<EpisodeId>>) {
-        let is_erased = |episode| self.index.erased().excludes(episode);
-        if added.is_none_or(|added| added.iter().any(is_erased)) {
+    /// Notes a change to a pattern for the next update. After an `edit`, only the added episodes
+    /// need to be compared with the erased ones.
+    pub fn note_change(&mut self, id: &PatternId, edit: Option<&Edit>) {
+        let is_erased = |episode: &EpisodeId| self.index.erased().excludes(episode);
+        let may_matter = |edit: &Edit| {
+            edit.episode_count == 0
+                || self.citing_erased.contains(id) && !edit.removed.is_empty()
+                || edit.added.difference(&edit.removed).any(is_erased)
+        };
+        if edit.is_none_or(may_matter) {
             self.unchecked.insert(id.clone());
         }
     }
@@ -169,9 +176,12 @@ impl BeliefFilter {
             unchecked.extend(patterns.keys().cloned());
         } else if !(Arc::ptr_eq(erased, &checked) || erased.is_empty() && checked.is_empty()) {
             let new = erased.since(&checked);
+            let is_redacted = matches!(&self.redacted, Some(redacted)
+                if !new.has_erasures() && erased.since(redacted).deleted_count() == 0);
+            let may_be_cited = !new.is_empty() && !is_redacted;
             let may_be_affected = |pattern: &Pattern| {
                 pattern.episode_count() == 0
-                    || !new.is_empty() && pattern.any_episode(|id| new.contains(&id))
+                    || may_be_cited && pattern.any_episode(|id| new.contains(&id))
             };
             let affected = patterns.values().filter(|pattern| may_be_affected(pattern));
             unchecked.extend(affected.map(|pattern| pattern.id.clone()));

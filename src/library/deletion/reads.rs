@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use consilience_crdt::model::{Growth, Pattern, PatternId, SpaceName};
+use consilience_crdt::model::{Edit, Pattern, PatternId, SpaceName};
 use consilience_crdt::replica::State;
 
 use super::retractor::{Retractor, check_retracted};
@@ -140,9 +140,12 @@ impl Redact for Vec<PastChange> {
 }
 
 /// The caller reads the omitted patterns in full.
-impl Redact for BTreeMap<PatternId, Growth> {
-    fn redact(&mut self, _: &SpaceName, deleted: &Erased) -> Result<()> {
-        self.retain(|_, growth| !deleted.has_deleted_any(&growth.added));
+impl Redact for BTreeMap<PatternId, Edit> {
+    fn redact(&mut self, space: &SpaceName, deleted: &Erased) -> Result<()> {
+        self.retain(|_, edit| {
+            let added = deleted.deleted_among(&edit.added, space.is_hidden());
+            added.is_subset(&edit.removed)
+        });
         Ok(())
     }
 }

@@ -8,6 +8,7 @@
 //! commit, so it also works on a full, read-only or stalled disk.
 
 mod deletions;
+mod names;
 mod sentinels;
 mod space_erasure;
 
@@ -16,16 +17,19 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use self::deletions::{Deletions, must_disappear};
+use self::names::Names;
 use self::sentinels::Sentinels;
 pub use self::space_erasure::{EngineWrites, SpaceErasure};
-use consilience_crdt::model::{Content, EpisodeId, Pattern, SpaceName};
+use consilience_crdt::model::{Content, EpisodeId, Pattern, PatternId, SpaceName};
 use consilience_crdt::replica::State;
 
 use self::space_erasure::{Plan, RecordsVersion};
+use super::continuations::StoredSeries;
 use crate::platform::environment;
 use crate::search::Search;
-use crate::tombstone::{Erased, space_of};
-use crate::writer::{Error, ErrorKind, ReadMode, Result, Writer, lock};
+use crate::storage::Detail;
+use crate::tombstone::{Erased, NewDeletions, space_of};
+use crate::writer::{Cursor, Error, ErrorKind, ReadMode, Result, Writer, lock};
 
 /// How long reads skip the retraction after it has failed, for example on a full disk.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -38,6 +42,7 @@ pub struct Retractor {
     erased_spaces: Mutex<BTreeMap<SpaceName, Arc<Watched>>>,
     /// By tombstone space.
     sentinels: Mutex<BTreeMap<SpaceName, Arc<Sentinels>>>,
+    names: Arc<Names>,
 }
 
 /// An application's space, its tombstones, or the record of one of its feeds.
@@ -45,6 +50,7 @@ struct Watched {
     space: SpaceName,
     is_main: bool,
     sentinels: Arc<Sentinels>,
+    series: Arc<StoredSeries>,
     /// Held across commits, so a passive read must not lock it.
     progress: Mutex<Progress>,
 }
@@ -67,6 +73,7 @@ impl Retractor {
             spaces: Mutex::default(),
             erased_spaces: Mutex::default(),
             sentinels: Mutex::default(),
+            names: Arc::default(),
         }
     }
 
@@ -165,6 +172,26 @@ impl Retractor {
         self.watched(space)?.sentinels.deleted()
     }
 
+    /// Prepares the deletions in `new` for a reader of `space` who is at the cursor `since`.
+    pub fn identify(&self, new: Erased, space: &SpaceName, since: Option<Cursor>) -> NewDeletions {
+        match self.watched(space) {
+            Some(watched) => watched.sentinels.identify(new, space, since, &self.writer),
+            None => NewDeletions::new(new, None, space.is_hidden()),
+        }
+    }
+
+    /// Returns the continuations of these patterns that are stored or have a tombstone.
+    pub fn continuations(&self, space: &SpaceName, ids: &[PatternId]) -> Result<Vec<PatternId>> {
+        let mut found = BTreeSet::new();
+        for space in [space, &space_of(space)] {
+            self.writer.existing(space)?;
+            if let Some(watched) = self.watched(space) {
+                found.extend(watched.series.continuations(ids, &self.writer)?);
+            }
+        }
+        Ok(found.into_iter().collect())
+    }
+
     /// Loads the erased and deleted episodes of a tombstone space. All readers share the result.
     pub fn erased(&self, tombstones: &SpaceName) -> Result<Arc<Erased>> {
         self.sentinels_of(tombstones).erased(&self.writer)
@@ -174,14 +201,24 @@ impl Retractor {
         let mut all = lock(&self.sentinels);
         let entry = all.entry(tombstones.clone());
         entry
-            .or_insert_with(|| Sentinels::new(tombstones.clone()).into())
+            .or_insert_with(|| Sentinels::new(tombstones.clone(), self.names.clone()).into())
             .clone()
     }
 
     /// Whether the next retraction that succeeds removes this redacted pattern.
     pub(super) fn removes(&self, space: &SpaceName, pattern: &Pattern, deleted: &Erased) -> bool {
-        must_disappear(pattern, deleted, space, &self.writer) == Ok(true)
-            && matches!(self.watched(space), Some(watched) if watched.is_main)
+        // A continuation may still have deleted episodes, so all of them have to be read.
+        let must_disappear = |watched: &Watched| {
+            must_disappear(
+                pattern,
+                deleted,
+                &watched.series,
+                Detail::Episodes,
+                &self.writer,
+            )
+        };
+        matches!(self.watched(space), Some(watched)
+                if watched.is_main && must_disappear(&watched) == Ok(true))
     }
 
     /// Returns the latest erasure of a whole space, if it has had one. Applies the erasure first,
@@ -232,6 +269,7 @@ impl Retractor {
             space: space.clone(),
             is_main: tombstones == space_of(space),
             sentinels: self.sentinels_of(&tombstones),
+            series: StoredSeries::new(space.clone()).into(),
             progress: Mutex::default(),
         });
         Some(
@@ -281,12 +319,13 @@ impl Progress {
             self.deletions = None;
             return Ok(());
         }
-        self.deletions(watched).retract(writer)
+        self.deletions(watched).retract(writer, None)
     }
 
     fn deletions(&mut self, watched: &Watched) -> &mut Deletions {
-        self.deletions
-            .get_or_insert_with(|| Deletions::new(watched.space.clone(), watched.sentinels.clone()))
+        self.deletions.get_or_insert_with(|| {
+            Deletions::new(watched.sentinels.clone(), watched.series.clone())
+        })
     }
 }
 

@@ -20,6 +20,7 @@ use consilience_crdt::model::{
 };
 
 use super::matches::Matches;
+use super::remainders::{Assigned, Remainders};
 use super::run::{BATCH_SIZE, Report, Run};
 use super::series::Series;
 use crate::beliefs::{BeliefFilter, Groups};
@@ -160,7 +161,7 @@ struct Assignments<'a> {
     filter: &'a BeliefFilter,
     tombstone_index: &'a mut TombstoneIndex,
     evidence: Evidence,
-    by_pattern: BTreeMap<PatternId, model::Observation>,
+    by_pattern: Assigned,
     /// Like [`BeliefFilter::returned_against`], for the patterns that return with this report.
     returning: BTreeMap<PatternId, Vec<PatternId>>,
     ignored: &'a mut IgnoredFields,
@@ -346,7 +347,15 @@ impl Assignments<'_> {
     }
 
     /// Diffs the observations against the stored patterns. `own` is this store's replica id.
-    fn changes(self, own: ReplicaId, groups: &Groups) -> Vec<Change> {
+    fn changes(mut self, own: ReplicaId, groups: &Groups) -> Vec<Change> {
+        let remainders = Remainders {
+            patterns: self.patterns,
+            filter: self.filter,
+            tombstones: self.tombstone_index,
+            groups,
+        };
+        remainders.heal(&mut self.by_pattern);
+
         let now = milliseconds(environment::now());
         let reported: BTreeSet<_> = self
             .by_pattern

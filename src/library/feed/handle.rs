@@ -119,6 +119,9 @@ impl Feed {
     /// there is no such pattern. The embedding of an existing pattern is never changed. It takes a
     /// label, a text or metadata only if it has none, and other values are logged as ignored.
     ///
+    /// A pattern that has lost its embedding to a concurrent deletion or erasure gets one again from
+    /// a report that cites all of its episodes.
+    ///
     /// Once a pattern has 16,384 episodes, further ones go to **continuations**: patterns of the
     /// same belief, whose ids start with `continued-`. Removing, restoring or erasing a pattern, or
     /// retracting its episodes, includes its continuations. Counts of patterns include them too.
@@ -161,7 +164,8 @@ impl Feed {
     ///
     /// Reports on all nodes count, but only from the time each node has received the removal. The
     /// episodes that a node wrote before then are old, like those of the removed pattern. So are
-    /// those whose [time](Observation::episode_times) is before the removal.
+    /// those whose [time](Observation::episode_times) is before the removal. An episode that has
+    /// counted keeps counting after it is deleted.
     ///
     /// Episodes that were retracted or erased on any node are never restored. Nodes keep tombstones
     /// from the time the first feed is created. After a space was dropped and added again, reports

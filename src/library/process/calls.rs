@@ -26,7 +26,7 @@ use super::network::{NetworkCall, NetworkRequest};
 use super::request::Effect::{self, Control, Read, Upkeep, Write};
 use super::request::{LONG, SHORT, call_enum, decode};
 use super::status::{Incarnations, QuickStatus, Status};
-use crate::deletion::{EngineWrites, Shows, SpaceErasure, continuations};
+use crate::deletion::{EngineWrites, Shows, SpaceErasure};
 use crate::erasure::{self, Erasure, Progress, Review};
 use crate::search::{PatternSelection, SearchHit};
 use crate::writer::{
@@ -312,7 +312,7 @@ calls! {
     /// Returns the continuations of some patterns, including removed ones.
     continuations = Continuations(space: SpaceName, ids: Vec<PatternId>)
         -> Vec<PatternId>, Read, SHORT, encode, Raw
-        => continuations(writer, &space, &ids)?;
+        => local.retractor.continuations(&space, &ids)?;
     /// Returns whether a space has neither patterns nor tombstones.
     is_vacant = IsVacant(space: SpaceName) -> bool, Read, SHORT, encode, Nothing
         => erasure::is_vacant(&mut &*writer, &space)?;

@@ -113,22 +113,19 @@ impl Reader {
         }
     }
 
-    /// Whether a pattern cites any of `episodes`. Reads only their blocks, unless they are many.
-    pub fn cites_any(
+    /// Returns those of `episodes` that a pattern cites.
+    pub fn cited(
         &self,
         space: u16,
         key: &Key,
         episodes: &BTreeSet<EpisodeId>,
-    ) -> io::Result<bool> {
+    ) -> io::Result<BTreeSet<EpisodeId>> {
         let applying = self.applying.read().unwrap_or_else(PoisonError::into_inner);
         let rows = PatternRows::new(self.complete_index()?, space, *key).with_staged(&applying);
-        let Some(excerpt) = rows.excerpt(episodes)? else {
-            return Ok(false);
-        };
-        Ok(excerpt
-            .entries
-            .iter()
-            .any(|(_, entry)| !entry.episodes.is_disjoint(episodes)))
+        let excerpt = rows.excerpt(episodes)?;
+        let entries = excerpt.iter().flat_map(|excerpt| excerpt.entries.iter());
+        let cited = entries.flat_map(|(_, entry)| entry.episodes.intersection(episodes));
+        Ok(cited.cloned().collect())
     }
 
     /// Visits all patterns from this key on, as long as `visit` returns `true`.

@@ -87,6 +87,7 @@ impl Space {
             cache.take_if(|cache| cache.threshold() != threshold);
 
             let cache = cache.get_or_insert_with(|| BeliefCache::new(&view.patterns, threshold));
+            cache.filter.redacted.clone_from(&view.deleted);
             cache.update(&mut view.patterns, tombstones);
             Ok(read(&view.patterns, cache))
         })?

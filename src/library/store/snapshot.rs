@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use consilience_crdt::model::{Growth, Pattern, PatternId, Snapshot};
+use consilience_crdt::model::{Edit, Pattern, PatternId, Snapshot};
 use itertools::Either;
 
 use super::handle::cached::View;
@@ -114,7 +114,9 @@ impl View {
             .filter(|_| !has_sentinels || self.is_local == local.is_some());
         let changed = space.changed_since(&mut cursor)?;
         // Each of the following reads redacts at least these episodes.
-        let deleted = local.and_then(|local| local.retractor.deleted(&space.name));
+        let deleted = local
+            .as_ref()
+            .and_then(|local| local.retractor.deleted(&space.name));
         let Some(mut changed) = changed else {
             self.load(space)?;
             self.cursor = cursor;
@@ -127,12 +129,12 @@ impl View {
             (sentinels, changed) = changed.into_iter().partition(holds_digests);
             self.update_sentinels(space, sentinels)?;
         }
-        let mut growth = self.growth(space, &changed);
-        if let Some(new) = self.new_deletions(deleted.as_ref()) {
-            let is_tombstone = space.name.is_hidden();
+        let mut edits = self.edits(space, &changed);
+        if let Some((local, new)) = local.zip(self.new_deletions(deleted.as_ref())) {
+            let new = local.retractor.identify(new, &space.name, self.cursor);
             for (id, old) in &*self.patterns {
-                if new.needs_redaction(old, is_tombstone) {
-                    growth.remove(id);
+                if new.affect(old, edits.get(id).map(|edit| &edit.removed)) {
+                    edits.remove(id);
                     changed.insert(id.clone());
                 }
             }
@@ -141,21 +143,21 @@ impl View {
         for id in changed {
             // This copies the map if a caller still holds an earlier snapshot.
             let patterns = Arc::make_mut(&mut self.patterns);
-            let known = patterns.remove(&id).zip(growth.get(&id));
-            let grown = known.and_then(|(old, growth)| {
+            let known = patterns.remove(&id).zip(edits.get(&id));
+            let edited = known.and_then(|(old, edit)| {
                 let old = Arc::try_unwrap(old).unwrap_or_else(|shared| {
                     shared.prefetch_episodes();
                     Pattern::clone(&shared)
                 });
-                old.grown(growth)
+                old.edited(edit)
             });
             if let Some(belief_cache) = &mut self.belief_cache {
-                let added = grown.as_ref().map(|_| &growth[&id].added);
-                belief_cache.filter.note_change(&id, added);
+                let edit = edited.as_ref().map(|_| &edits[&id]);
+                belief_cache.filter.note_change(&id, edit);
                 belief_cache.changed.insert(id.clone());
             }
 
-            let current = match grown {
+            let current = match edited {
                 Some(pattern) => Ok(Some(pattern)),
                 None => space.get(&id),
             };
@@ -246,16 +248,16 @@ impl View {
         Arc::new(pattern)
     }
 
-    /// Returns the growth of those `changed` patterns that need not be read again. There are none
+    /// Returns the edits of those `changed` patterns that need not be read again. There are none
     /// unless this process has the store open.
-    fn growth(&self, space: &Space, changed: &BTreeSet<PatternId>) -> BTreeMap<PatternId, Growth> {
+    fn edits(&self, space: &Space, changed: &BTreeSet<PatternId>) -> BTreeMap<PatternId, Edit> {
         let large = changed.iter().filter(|id| match self.patterns.get(*id) {
             Some(old) => old.is_large() || old.episodes.len() > REREAD_EPISODES_MAX,
             None => false,
         });
-        let growth = space.read_locally(Shows::content, |local| {
-            Ok(local.writer.growth(&space.name, large, self.cursor))
+        let edits = space.read_locally(Shows::content, |local| {
+            Ok(local.writer.edits(&space.name, large, self.cursor))
         });
-        growth.and_then(Result::ok).unwrap_or_default()
+        edits.and_then(Result::ok).unwrap_or_default()
     }
 }

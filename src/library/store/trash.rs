@@ -63,6 +63,8 @@ pub struct HeldBack {
     pub label: Option<Label>,
     /// The new episodes that engines have reported since it was removed.
     pub episodes: BTreeSet<EpisodeId>,
+    /// The number of further new episodes, which have been deleted and still count.
+    pub deleted: usize,
     /// The number of old episodes: those at the time of removal, those that engines wrote before
     /// their node knew of it, and those dated before it. The pattern is restored once it has more
     /// new episodes.
@@ -411,6 +413,7 @@ impl Trash<'_> {
                 label: real_label(&pattern).cloned().or(reported_label),
                 pattern: pattern.id,
                 episodes: BTreeSet::new(),
+                deleted: 0,
                 removed: 0,
                 is_forever: record.is_forever,
             };
@@ -418,6 +421,11 @@ impl Trash<'_> {
             let (held_back, is_listed) = removals.entry(removal).or_insert((first, false));
             *is_listed |= is_reported;
             held_back.removed += record.removed.len();
+            if *is_listed && !index.erased().is_empty() {
+                let deleted = index.deleted_evidence(tombstone);
+                held_back.deleted += deleted.new.len();
+                held_back.removed += deleted.old;
+            }
             held_back.episodes.extend(record.reported);
             held_back
                 .episodes

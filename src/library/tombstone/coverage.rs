@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use consilience_crdt::model::{EpisodeId, Pattern, PatternId};
+use itertools::Itertools;
 
 use super::erased::Erased;
 use super::index::{Entry, TombstoneIndex};
 use super::marker::{id_digest, salted};
-use super::verdict::{Candidate, Cover, Judgement, Scope, Verdict, judge};
+use super::verdict::{Candidate, Cover, DeletedEvidence, Judgement, Scope, Verdict, judge};
 
 /// The stored patterns that are [related](TombstoneIndex::related) to each tombstone, keyed by the
 /// tombstone's index. The pattern with the id of the tombstone comes first.
@@ -46,6 +47,15 @@ impl TombstoneIndex {
     pub(super) fn judge_recorded(&self, tombstones: &[usize]) -> Judgement<'_> {
         static NONE: Related = Related::new();
         self.judge(tombstones, &NONE, Candidate::WithoutEvidence)
+    }
+
+    /// Returns the deleted reports that count for and against the pattern of a tombstone, including
+    /// those that its removal has outdated in other tombstones.
+    pub fn deleted_evidence(&self, entry: &Entry) -> DeletedEvidence {
+        let id = &entry.pattern.id;
+        let counts = |other: &Entry| other.pattern.id == *id || other.record.is_succeeded_by(id);
+        let tombstones: Vec<_> = self.all().iter().positions(counts).collect();
+        self.judge_recorded(&tombstones).deleted
     }
 
     pub(super) fn covers<'a>(

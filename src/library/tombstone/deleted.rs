@@ -7,11 +7,15 @@
 use std::collections::BTreeSet;
 
 use consilience_crdt::model::{
-    Change, Entries, EpisodeId, Invalid, Pattern, PatternId, Quote, Text, Versions,
+    Change, Entries, EpisodeId, Invalid, Pattern, PatternId, Planned, Quote, Text, Versions,
 };
+use itertools::Itertools;
 
+use super::content::UPDATE_SIZE;
 use super::erased::Erased;
-use super::marker::{ERASED_PREFIX, Marker, Unsalted, id_digest, is_sentinel, to_episodes};
+use super::marker::{
+    ERASED_PREFIX, Marker, Unsalted, id_digest, is_marker, is_sentinel, placeholder, to_episodes,
+};
 
 /// The deletions and erasures of a whole space, as one small sentinel summarizes them.
 #[derive(Clone, Default)]
@@ -82,6 +86,83 @@ pub struct Retraction {
     pub placeholders: BTreeSet<EpisodeId>,
 }
 
+impl Retraction {
+    /// Plans the events that apply the retraction to the pattern `id`, which has these `entries`.
+    ///
+    /// The placeholders come first, so that no node sees less old evidence in between. They are not
+    /// subject to the episode limit, because a full tombstone must keep its verdict.
+    pub fn plans(&self, id: &PatternId, entries: &Entries) -> Vec<Planned> {
+        let removal = Planned::retract(id, entries, &self.episodes, &self.texts);
+        if removal.removes.is_empty() {
+            return Vec::new();
+        }
+
+        let mut plans = Vec::new();
+        for chunk in &self.placeholders.iter().chunks(UPDATE_SIZE) {
+            let mut plan = Planned::default();
+            plan.writes.episodes = chunk.cloned().collect();
+            plans.push(plan);
+        }
+        plans.push(removal);
+        plans
+    }
+}
+
+/// The deletions that a reader has yet to apply to its copy of a space.
+pub struct NewDeletions {
+    erased: Erased,
+    is_tombstone: bool,
+    /// The episodes and markers that the deletions affect, unless some are known only as digests.
+    sought: Option<BTreeSet<EpisodeId>>,
+}
+
+impl NewDeletions {
+    /// `names` must be the ids of all the episodes that are deleted in `erased`.
+    pub fn new(erased: Erased, names: Option<BTreeSet<EpisodeId>>, is_tombstone: bool) -> Self {
+        let mut sought = names;
+        if let Some(sought) = sought.as_mut().filter(|_| is_tombstone) {
+            let reported = sought.iter().map(|id| Marker::Reported(id.as_str()));
+            let reported: Vec<_> = to_episodes(reported).collect();
+            sought.extend(reported);
+        }
+        Self {
+            erased,
+            is_tombstone,
+            sought,
+        }
+    }
+
+    /// Returns the episodes and markers to look for, or `None` if each one has to be hashed.
+    pub fn sought(&self) -> Option<&BTreeSet<EpisodeId>> {
+        self.sought.as_ref()
+    }
+
+    /// Whether a pattern, which may be packed, has anything to [redact](Erased::redact). Ignores
+    /// the episodes that are known to be `retracted` since the pattern was read.
+    pub fn affect(&self, pattern: &Pattern, retracted: Option<&BTreeSet<EpisodeId>>) -> bool {
+        if self.is_tombstone && is_sentinel(&pattern.id) {
+            return false;
+        }
+        if pattern
+            .texts()
+            .any(|text| self.erased.is_deleted_quote(text))
+        {
+            return true;
+        }
+
+        let remains = |id: &str| retracted.is_none_or(|retracted| !retracted.contains(id));
+        match &self.sought {
+            Some(sought) if sought.len() <= pattern.episode_count() => {
+                let mut sought = sought.iter().map(EpisodeId::as_str);
+                sought.any(|id| pattern.cites(id) && remains(id))
+            }
+            Some(sought) => pattern.any_episode(|id| sought.contains(id) && remains(id)),
+            None => pattern
+                .any_episode(|id| self.erased.is_deleted_in(id, self.is_tombstone) && remains(id)),
+        }
+    }
+}
+
 impl Erased {
     /// Returns the updates that delete `episodes`. `nonce` is a random number.
     pub fn delete(
@@ -149,21 +230,19 @@ impl Erased {
             return None;
         }
 
-        let mut found = Retraction::default();
-        for episode in episodes {
-            match Marker::parse(episode).filter(|_| is_tombstone) {
-                Some(Marker::Reported(reported)) if self.is_deleted(reported) => {}
-                None if self.is_deleted(episode.as_str()) => {
-                    if is_tombstone {
-                        let placeholder = format!("deleted-{}", id_digest(episode));
-                        let not_restored = Marker::Earlier(id_digest(&placeholder));
-                        found.placeholders.extend(not_restored.to_episode());
-                        found.placeholders.extend(EpisodeId::new(&placeholder));
-                    }
-                }
-                _ => continue,
-            }
-            found.episodes.insert(episode.clone());
+        let mut found = Retraction {
+            episodes: self.deleted_among(episodes, is_tombstone),
+            ..Retraction::default()
+        };
+        for old in found
+            .episodes
+            .iter()
+            .filter(|id| is_tombstone && !is_marker(id))
+        {
+            let placeholder = placeholder(id_digest(old));
+            let not_restored = Marker::Earlier(id_digest(&placeholder));
+            found.placeholders.extend(not_restored.to_episode());
+            found.placeholders.insert(placeholder);
         }
         found.texts = texts
             .filter(|text| self.is_deleted_quote(text))
@@ -172,15 +251,13 @@ impl Erased {
         (!found.episodes.is_empty() || !found.texts.is_empty()).then_some(found)
     }
 
-    /// Whether a pattern, which may be packed, has anything to [redact](Self::redact).
-    pub fn needs_redaction(&self, pattern: &Pattern, is_tombstone: bool) -> bool {
-        let found = self.retraction(
-            &pattern.id,
-            &pattern.episodes,
-            pattern.texts(),
-            is_tombstone,
-        );
-        found.is_some() || !pattern.is_whole() && pattern.any_episode(|id| self.is_deleted(id))
+    /// Whether an episode of a pattern or of a tombstone is deleted, or names one that is.
+    fn is_deleted_in(&self, episode: &str, is_tombstone: bool) -> bool {
+        match Marker::parse_text(episode).filter(|_| is_tombstone) {
+            Some(Marker::Reported(reported)) => self.is_deleted(reported),
+            Some(_) => false,
+            None => self.is_deleted(episode),
+        }
     }
 
     /// Applies the [retraction](Self::retraction) to a pattern that was read. Returns whether it
@@ -206,9 +283,14 @@ impl Erased {
         !found.texts.is_empty()
     }
 
-    /// Whether one of `episodes` is deleted.
-    pub fn has_deleted_any(&self, episodes: &BTreeSet<EpisodeId>) -> bool {
-        episodes.iter().any(|id| self.is_deleted(id.as_str()))
+    /// Returns those `episodes` of a pattern or of a tombstone that have to be retracted.
+    pub fn deleted_among(
+        &self,
+        episodes: &BTreeSet<EpisodeId>,
+        is_tombstone: bool,
+    ) -> BTreeSet<EpisodeId> {
+        let is_deleted = |id: &&EpisodeId| self.is_deleted_in(id.as_str(), is_tombstone);
+        episodes.iter().filter(is_deleted).cloned().collect()
     }
 
     /// Whether `text` quotes a deleted episode.

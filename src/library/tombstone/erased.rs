@@ -146,6 +146,30 @@ impl Erased {
             .sum()
     }
 
+    /// Iterates over the salted digests of all deleted episodes.
+    pub fn deleted_digests(&self) -> impl Iterator<Item = &Digest> {
+        self.sentinels
+            .values()
+            .flat_map(|sentinel| sentinel.deleted.iter())
+    }
+
+    /// Iterates over those of the [digests](Self::deleted_digests) that stand for `episode`.
+    pub fn digests_of_deleted(&self, episode: &str) -> impl Iterator<Item = Digest> {
+        let candidates = self.candidates(episode);
+        candidates
+            .filter_map(|(sentinel, digest)| sentinel.deleted.contains(&digest).then_some(digest))
+    }
+
+    /// Whether any episode is erased, and not deleted.
+    pub fn has_erasures(&self) -> bool {
+        self.has_erasures
+    }
+
+    /// Returns the decoded sentinel with this id.
+    pub fn sentinel(&self, id: &PatternId) -> Option<&Sentinel> {
+        self.sentinels.get(id).map(Arc::as_ref)
+    }
+
     pub(super) fn had_episodes_deleted(&self, pattern: &PatternId) -> bool {
         self.has_pattern(|sentinel| &sentinel.with_deleted_episodes, pattern)
     }
@@ -166,11 +190,17 @@ impl Erased {
     }
 
     fn has_episode(&self, episode: &str, has: fn(&Sentinel, &Digest) -> bool) -> bool {
+        self.candidates(episode)
+            .any(|(sentinel, digest)| has(sentinel, &digest))
+    }
+
+    /// Iterates over the sentinels that may have `episode`, each with the digest that it would have.
+    fn candidates(&self, episode: &str) -> impl Iterator<Item = (&Sentinel, Digest)> {
         let hinted = self.table.candidates(episode);
         let hinted = hinted.filter_map(|id| self.sentinels.get_key_value(id));
         let others = self.outside_table.iter().map(|(id, each)| (id, each));
-        let mut candidates = hinted.chain(others);
-        candidates.any(|(salt, sentinel)| has(sentinel, &salted(salt, &episode)))
+        let candidates = hinted.chain(others);
+        candidates.map(move |(salt, sentinel)| (&**sentinel, salted(salt, &episode)))
     }
 
     /// Whether `episode` was erased or deleted.

@@ -14,7 +14,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use consilience_crdt::model::{Change, EPISODES_MAX, EpisodeId, Label, Observation, PatternId};
+use consilience_crdt::model::{
+    Change, Digest, EPISODES_MAX, EpisodeId, Label, Observation, PatternId,
+};
 
 use super::content::{add_label, cite};
 use super::coverage::{CoveredPattern, Related};
@@ -45,6 +47,18 @@ pub enum Admission {
     Only(BTreeSet<EpisodeId>),
     /// Nothing.
     Nothing,
+}
+
+impl Admission {
+    /// Admits the episodes with which a pattern returns. If all of its new evidence is deleted,
+    /// there are none, and the pattern has nothing to return with yet.
+    fn of_new(episodes: BTreeSet<EpisodeId>) -> Self {
+        if episodes.is_empty() {
+            Self::Nothing
+        } else {
+            Self::Only(episodes)
+        }
+    }
 }
 
 /// What the observations of one report are judged against. Invalid once the index is rebuilt.
@@ -122,18 +136,30 @@ impl TombstoneIndex {
         let unrecorded: Vec<_> = new.iter().filter(is_unrecorded).collect();
         if !returns {
             let repeats: Vec<_> = reported.difference(&new).filter(is_unrecorded).collect();
-            self.record_new(&tombstones, unrecorded, label);
+            self.record_new(&tombstones, unrecorded, SIZE_MAX, label);
             self.record(first, repeats, SIZE_MAX_FOR_REPEATS, label);
             return Admission::Nothing;
         }
 
-        // Recording continues after the return, because old evidence can still arrive.
-        self.record_new(&tombstones, unrecorded, None);
+        // Recording continues after the return, because old evidence can still arrive. It then
+        // leaves room for the placeholders, each of which takes one more marker than its episode.
+        let (_, has_enough) = pooled.weigh(self, &tombstones, Candidate::WithoutEvidence);
+        let old = tombstones
+            .iter()
+            .map(|index| self.all()[*index].record.removed.len());
+        let reserved = old.max().filter(|_| has_enough).unwrap_or(0);
+        self.record_new(
+            &tombstones,
+            unrecorded,
+            SIZE_MAX.saturating_sub(reserved),
+            None,
+        );
         let (_, returns_alone) = recorded.weigh(self, &[first], Candidate::WithoutEvidence);
         if !returns_alone {
             // The other tombstones may not cover the pattern that returns.
-            let earlier = &pooled.get(self, &tombstones).new;
-            self.record(first, new.union(earlier), SIZE_MAX, None);
+            let earlier = pooled.get(self, &tombstones);
+            self.record(first, new.union(&earlier.new), SIZE_MAX, None);
+            self.record_deleted(first, &earlier.deleted.new);
         }
 
         // Readers only count what the tombstones could hold.
@@ -147,7 +173,7 @@ impl TombstoneIndex {
             let is_new = |id: &&EpisodeId| new.contains(*id) || earlier.contains(*id);
             Admission::Only(report.episodes.iter().filter(is_new).cloned().collect())
         } else {
-            Admission::Only(&new | &pooled.get(self, &tombstones).new)
+            Admission::of_new(&new | &pooled.get(self, &tombstones).new)
         }
     }
 
@@ -174,7 +200,7 @@ impl TombstoneIndex {
                     let updates = cite(id, Marker::Renamed.to_episode());
                     self.pending_updates.extend(updates);
                 }
-                return Admission::Only(new);
+                return Admission::of_new(new);
             }
         }
         let mut evidence = Evidence::new(related.clone(), times);
@@ -394,15 +420,35 @@ impl TombstoneIndex {
         &mut self,
         tombstones: &[usize],
         mut episodes: Vec<&EpisodeId>,
+        size_max: usize,
         mut label: Option<&Label>,
     ) {
         for &index in tombstones {
             if episodes.is_empty() {
                 break;
             }
-            self.record(index, episodes.iter().copied(), SIZE_MAX, label.take());
+            self.record(index, episodes.iter().copied(), size_max, label.take());
             episodes.retain(|episode| !self.all()[index].record.is_reported_in_time(episode));
         }
+    }
+
+    /// Copies the digests of deleted new evidence to a tombstone, as far as they fit.
+    fn record_deleted(&mut self, index: usize, digests: &[Digest]) {
+        let tombstone = self.entry_mut(index);
+        if tombstone.record.removed_at.is_none() {
+            return;
+        }
+        let cost = tombstone.record.markers_per_episode() - 1;
+        let available = SIZE_MAX.saturating_sub(tombstone.size) / cost;
+        let missing = digests
+            .iter()
+            .filter(|digest| !tombstone.record.deleted.contains(digest));
+        let missing = missing.take(available).copied().collect();
+
+        let added = tombstone.record.add_deleted(missing);
+        tombstone.size += added.len();
+        let updates = cite(&tombstone.pattern.id, added);
+        self.pending_updates.extend(updates);
     }
 
     /// Records episodes as reported, until the tombstone has `size_max` episodes and markers.

@@ -27,6 +27,9 @@ pub const RETIRED_PREFIX: &str = "\0retired-";
 /// The start of every marker of [`Family::Kept`].
 pub const KEPT_PREFIX: &str = "\0kept-";
 
+/// The start of a [`placeholder`]. It is no marker, so every version counts it as old evidence.
+const PLACEHOLDER_PREFIX: &str = "deleted-";
+
 /// The name of the tombstone space for the space `name`.
 pub fn space_of(name: &SpaceName) -> SpaceName {
     name.tombstone_space(id_digest(name))
@@ -51,6 +54,19 @@ pub fn is_sentinel(id: &PatternId) -> bool {
 /// The digest by which tombstones refer to an id or a space name.
 pub fn id_digest(id: &impl AsRef<str>) -> Digest {
     digest(id.as_ref().as_bytes())
+}
+
+/// Returns the episode that stands for a deleted one among the old evidence of a tombstone.
+pub fn placeholder(deleted: Digest) -> EpisodeId {
+    EpisodeId::new(&format!("{PLACEHOLDER_PREFIX}{deleted}")).expect("the id is short")
+}
+
+/// Returns the digest of an episode, or that of the deleted one for which it is a [`placeholder`].
+pub fn evidence_digest(episode: &EpisodeId) -> Digest {
+    let deleted = episode.as_str().strip_prefix(PLACEHOLDER_PREFIX);
+    deleted
+        .and_then(|digest| digest.parse().ok())
+        .unwrap_or_else(|| id_digest(episode))
 }
 
 /// A digest of an id that cannot be looked up without knowing `salt`.
@@ -218,7 +234,12 @@ pub enum Family {
 impl<'a> Marker<'a> {
     /// Parses an episode of a tombstone. Returns `None` for an ordinary episode.
     pub fn parse(episode: &'a EpisodeId) -> Option<Self> {
-        let text = episode.as_str().strip_prefix('\0')?;
+        Self::parse_text(episode.as_str())
+    }
+
+    /// Like [`Marker::parse`], for the text of an episode id.
+    pub fn parse_text(episode: &'a str) -> Option<Self> {
+        let text = episode.strip_prefix('\0')?;
         Some(Self::parse_known(text).unwrap_or(Self::Unknown(text)))
     }
 

@@ -1,11 +1,12 @@
 //! [`Tombstone`]: what the episodes and markers of one tombstone say.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use consilience_crdt::model::{Digest, EpisodeId, Pattern, PatternId};
 
-use super::marker::{Marker, id_digest};
+use super::marker::{Marker, evidence_digest, id_digest};
 use super::threshold::Threshold;
 
 /// How long [`Trash::put`](crate::Trash::put) can be undone.
@@ -37,12 +38,18 @@ pub struct Tombstone {
     /// The current round of evidence. Each further removal of a pattern that the tombstone covers
     /// starts a new round, and only what is reported from then on counts against that removal.
     pub round: u32,
+    /// The round that the last removal of the tombstone's own pattern started.
+    own_round: u32,
     /// The round that the last removal of each other covered pattern started, by id digest.
     rounds: BTreeMap<Digest, u32>,
     /// The round in which each of `reported` was reported, by digest. Round 0 is omitted.
     reported_in: BTreeMap<Digest, u32>,
     /// Digests of the `reported` episodes whose reports were compared with `removed_at`.
     in_time: BTreeSet<Digest>,
+    /// Those of `in_time` whose episodes have been deleted, and were neither old nor retracted.
+    pub(super) deleted: BTreeSet<Digest>,
+    /// The digests of `removed` and `reported`, from the first time that they are needed.
+    named: OnceLock<BTreeSet<Digest>>,
     /// Digests of episodes that were retracted.
     pub retracted: BTreeSet<Digest>,
     /// Id digests of the similar patterns that remained when this pattern was removed. This
@@ -80,7 +87,6 @@ impl Tombstone {
             ..Self::default()
         };
 
-        let mut own_round = 0;
         for episode in episodes {
             let Some(marker) = Marker::parse(episode) else {
                 tombstone.removed.insert(episode.clone());
@@ -100,7 +106,7 @@ impl Tombstone {
                     tombstone.round = tombstone.round.max(number);
                     let started = match pattern {
                         Some(pattern) => tombstone.rounds.entry(pattern).or_default(),
-                        None => &mut own_round,
+                        None => &mut tombstone.own_round,
                     };
                     *started = number.max(*started);
                 }
@@ -139,10 +145,53 @@ impl Tombstone {
         }
 
         tombstone.is_removed |= !tombstone.removed.is_empty();
-        let outdated = tombstone.reported_before(own_round, tombstone.reported.iter());
+        let outdated = tombstone.reported_before(tombstone.own_round, tombstone.reported.iter());
         let outdated: Vec<_> = outdated.cloned().collect();
         tombstone.removed.extend(outdated);
+        tombstone.deleted = tombstone.find_deleted();
         tombstone
+    }
+
+    /// Returns the reports of which a deletion has left only the digest.
+    fn find_deleted(&self) -> BTreeSet<Digest> {
+        if self.in_time.is_empty() {
+            return BTreeSet::new();
+        }
+        let reported: BTreeSet<_> = self.reported.iter().map(id_digest).collect();
+        let unnamed = self.in_time.difference(&reported);
+        unnamed
+            .filter(|digest| !self.names(digest) && !self.retracted.contains(digest))
+            .copied()
+            .collect()
+    }
+
+    /// Whether the episode with this digest is among the evidence, itself or as a placeholder.
+    pub(super) fn names(&self, digest: &Digest) -> bool {
+        let evidence = self.removed.iter().chain(&self.reported);
+        let named = self
+            .named
+            .get_or_init(|| evidence.map(evidence_digest).collect());
+        named.contains(digest)
+    }
+
+    /// Returns those of `deleted` that were reported without knowledge of the last removal of the
+    /// tombstone's own pattern, or of one of the `others`.
+    pub(super) fn deleted_outdated_by<'a>(
+        &self,
+        others: impl IntoIterator<Item = &'a PatternId>,
+    ) -> impl Iterator<Item = &Digest> {
+        let rounds = others
+            .into_iter()
+            .filter_map(|id| self.rounds.get(&id_digest(id)));
+        let round = rounds.copied().fold(self.own_round, u32::max);
+        let deleted = self.deleted.iter().take_while(move |_| round > 0);
+        deleted.filter(move |digest| self.is_reported_before(round, digest))
+    }
+
+    fn is_reported_before(&self, round: u32, episode: &Digest) -> bool {
+        self.reported_in
+            .get(episode)
+            .is_none_or(|reported_in| *reported_in < round)
     }
 
     /// Returns those of `reported` that were reported without knowledge of the last removal of
@@ -164,10 +213,13 @@ impl Tombstone {
     ) -> impl Iterator<Item = &'a EpisodeId> {
         let reported = reported.take_while(move |_| round > 0);
         reported.filter(move |episode| {
-            let reported_in = self.reported_in.get(&id_digest(episode));
-            reported_in.is_none_or(|reported_in| *reported_in < round)
-                && !self.is_retracted(episode)
+            self.is_reported_before(round, &id_digest(episode)) && !self.is_retracted(episode)
         })
+    }
+
+    /// Whether the tombstone covered the pattern `id`, which is not its own, when that was removed.
+    pub(super) fn is_succeeded_by(&self, id: &PatternId) -> bool {
+        self.has_successors() && self.rounds.contains_key(&id_digest(id))
     }
 
     /// Whether the tombstone has ever covered a pattern with another id when that was removed.
@@ -199,20 +251,36 @@ impl Tombstone {
         let mut added = Vec::new();
         for episode in episodes {
             added.extend(Marker::Reported(episode.as_str()).to_episode());
-            if self.round > 0 {
-                let round = self.round;
-                let episode = id_digest(&episode);
-                added.extend(Marker::ReportedIn { round, episode }.to_episode());
-                self.reported_in.insert(episode, round);
-            }
-            if self.removed_at.is_some() {
-                let episode = id_digest(&episode);
-                added.extend(Marker::InTime(episode).to_episode());
-                self.in_time.insert(episode);
-            }
+            let digest = id_digest(&episode);
+            self.add_digest(digest, &mut added);
+            self.deleted.remove(&digest);
             self.reported.insert(episode);
         }
         added
+    }
+
+    /// Like [`Tombstone::add_reported`], for deleted episodes. The removal must have a time.
+    pub(super) fn add_deleted(&mut self, digests: Vec<Digest>) -> Vec<EpisodeId> {
+        debug_assert!(self.removed_at.is_some() || digests.is_empty());
+        let mut added = Vec::new();
+        for digest in digests {
+            self.add_digest(digest, &mut added);
+            self.deleted.insert(digest);
+        }
+        added
+    }
+
+    /// Records the round and the timeliness of a report, and appends their markers to `added`.
+    fn add_digest(&mut self, episode: Digest, added: &mut Vec<EpisodeId>) {
+        if self.round > 0 {
+            let round = self.round;
+            added.extend(Marker::ReportedIn { round, episode }.to_episode());
+            self.reported_in.insert(episode, round);
+        }
+        if self.removed_at.is_some() {
+            added.extend(Marker::InTime(episode).to_episode());
+            self.in_time.insert(episode);
+        }
     }
 
     /// Whether the tombstone covers a similar pattern with another id (rule 2).

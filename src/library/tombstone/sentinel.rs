@@ -1,8 +1,9 @@
 //! [`Sentinel`]: the decoded digests of one sentinel of erased episodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use consilience_crdt::model::{Digest, EpisodeId, Pattern, PatternId};
+use consilience_crdt::model::{Digest, Edit, EpisodeId, Pattern, PatternId};
+use itertools::{EitherOrBoth, Itertools};
 
 use super::hints::{Hint, prefix};
 use super::marker::{ERASED_PREFIX, Marker};
@@ -38,9 +39,17 @@ impl Digests {
         self.0.binary_search(digest).is_ok()
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = &Digest> {
+        self.0.iter()
+    }
+
     fn without(&self, other: &Self) -> Self {
-        let digests = self.0.iter().copied();
-        Self(digests.filter(|digest| !other.contains(digest)).collect())
+        let pairs = self.iter().merge_join_by(other.iter(), Ord::cmp);
+        Self(pairs.filter_map(EitherOrBoth::just_left).copied().collect())
+    }
+
+    fn union(&self, other: &Self) -> Self {
+        Self(self.iter().merge(other.iter()).dedup().copied().collect())
     }
 }
 
@@ -60,18 +69,58 @@ pub struct Sentinel {
     pub(super) hints: BTreeMap<u64, Vec<u32>>,
     /// The number of markers that earlier versions know, and count toward a full sentinel.
     pub(super) size: usize,
+    /// The number of all markers.
+    markers: usize,
 }
 
 impl Sentinel {
     /// Decodes a pattern that [holds digests](holds_digests).
     pub fn read(pattern: &Pattern) -> Self {
+        Self::from_markers(&pattern.episodes)
+    }
+
+    /// Returns the sentinel after an edit, or `None` if its pattern has to be read again.
+    pub fn edited(&self, edit: &Edit) -> Option<Self> {
+        let added = Self::from_markers(&edit.added);
+        // Hints count only if every episode has one, which the two parts may not show alone.
+        let has_all_hints = |part: &Self| !part.hints.is_empty() || !part.has_episodes();
+        if !edit.removed.is_empty()
+            || self.markers + added.markers != edit.episode_count
+            || !added.exemptions.is_empty()
+            || !(has_all_hints(self) && has_all_hints(&added))
+        {
+            return None;
+        }
+
+        let mut hints = self.hints.clone();
+        for (salt, hashes) in added.hints {
+            hints.entry(salt).or_default().extend(hashes);
+        }
+        let deleted = self.deleted.union(&added.deleted);
+        Some(Self {
+            erased: self.erased.union(&added.erased).without(&deleted),
+            deleted,
+            with_deleted_episodes: self
+                .with_deleted_episodes
+                .union(&added.with_deleted_episodes),
+            with_erased_embedding: self
+                .with_erased_embedding
+                .union(&added.with_erased_embedding),
+            exemptions: self.exemptions.clone(),
+            hints,
+            size: self.size + added.size,
+            markers: edit.episode_count,
+        })
+    }
+
+    fn from_markers(markers: &BTreeSet<EpisodeId>) -> Self {
         let [mut erased, mut deleted] = [const { Vec::new() }; 2];
         let mut with_deleted_episodes = Vec::new();
         let mut with_erased_embedding = Vec::new();
         let mut exemptions = Vec::new();
         let mut hints = BTreeMap::<u64, Vec<u32>>::new();
         let mut hinted = Vec::new();
-        for episode in &pattern.episodes {
+        for episode in markers {
             match Marker::parse(episode) {
                 Some(Marker::Erased(digest)) => erased.push(digest),
                 Some(Marker::Deleted(digest)) => deleted.push(digest),
@@ -108,6 +157,7 @@ impl Sentinel {
             exemptions,
             hints,
             size,
+            markers: markers.len(),
         }
     }
 

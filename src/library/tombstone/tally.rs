@@ -11,7 +11,7 @@ use consilience_crdt::model::EpisodeId;
 
 use super::coverage::Related;
 use super::index::TombstoneIndex;
-use super::verdict::{Candidate, Cover, Judgement, Scope, judge, outweighs};
+use super::verdict::{Candidate, Cover, DeletedEvidence, Judgement, Scope, judge};
 
 /// The tallies of the sets of tombstones that have been judged together. Invalid once the index is
 /// rebuilt.
@@ -27,6 +27,8 @@ pub struct Tallies {
 pub struct Tally {
     old: BTreeSet<EpisodeId>,
     pub new: BTreeSet<EpisodeId>,
+    /// A report deletes nothing, so this does not change.
+    pub deleted: DeletedEvidence,
     /// How many of the added episodes of each tombstone are included.
     counted: BTreeMap<usize, usize>,
     /// The number of stored patterns that the tombstones covered, which can only grow.
@@ -75,7 +77,7 @@ impl Tallies {
             tally.covered = covered;
             tally.old.clear();
             tally.new.clear();
-            tally.add(&covers, Scope::All);
+            tally.deleted = tally.add(&covers, Scope::All);
         } else {
             for episode in &changed {
                 tally.old.remove(episode);
@@ -105,14 +107,18 @@ impl Tallies {
 
         let tally = self.get(index, tombstones);
         let total = tally.new.len() + new.difference(&tally.new).count();
-        (new, outweighs(total, tally.old.len()))
+        (new, tally.deleted.outweighs_with(total, tally.old.len()))
     }
 }
 
 impl Tally {
-    fn add(&mut self, covers: &[Cover<'_>], scope: Scope<'_>) {
-        let Judgement { old, new, .. } = judge(covers, Candidate::WithoutEvidence, scope);
+    /// Adds the episodes that count as evidence, and returns the deleted reports that count too.
+    fn add(&mut self, covers: &[Cover<'_>], scope: Scope<'_>) -> DeletedEvidence {
+        let Judgement {
+            old, new, deleted, ..
+        } = judge(covers, Candidate::WithoutEvidence, scope);
         self.old.extend(old.into_iter().cloned());
         self.new.extend(new.into_iter().cloned());
+        deleted
     }
 }

@@ -11,7 +11,7 @@ use super::content::{
     cite, has_lost_text, keeps_content, keeps_text, observe, tombstone_observation, without_text,
 };
 use super::marker::{
-    Family, KEPT_PREFIX, Marker, id_digest, is_marker, nonce_text, salted, to_episodes,
+    Family, KEPT_PREFIX, Marker, id_digest, is_marker, nonce_text, placeholder, salted, to_episodes,
 };
 use super::record::Tombstone;
 
@@ -151,7 +151,13 @@ fn removal_updates(pattern: &Pattern, tombstone: Option<&Pattern>, at: u64) -> V
     let kept = tombstone.filter(|tombstone| has_lost_text(pattern, tombstone, at));
     if let Some(tombstone) = tombstone {
         let record = Tombstone::read(tombstone);
-        let evidence = &record.removed | &record.reported;
+        // Reports that were old when they were deleted stay old, like any other old evidence.
+        let outdated: BTreeSet<_> = record
+            .deleted_outdated_by([])
+            .copied()
+            .map(placeholder)
+            .collect();
+        let evidence = &(&record.removed | &record.reported) | &outdated;
         if kept.is_none() {
             earlier = markers(Marker::Earlier, evidence.difference(&pattern.episodes));
             updates = without_text(tombstone);
@@ -166,6 +172,7 @@ fn removal_updates(pattern: &Pattern, tombstone: Option<&Pattern>, at: u64) -> V
         // All evidence that was reported so far becomes old.
         reported = &record.reported - &pattern.episodes;
         reported.retain(|episode| !is_marker(episode) && !record.is_retracted(episode));
+        reported.extend(outdated);
         let mut obsolete = record.restored;
         if !obsolete.is_empty() {
             obsolete.extend(Marker::Forever.to_episode());

@@ -1,12 +1,12 @@
-//! The verdict on a candidate: rules 5 to 10 of the [parent module](super).
+//! The verdict on a candidate: rules 5 to 11 of the [parent module](super).
 //!
 //! An overruled pattern is hidden but not undone, because the engine of an earlier version would
 //! write it again in every run.
 
 use std::collections::BTreeSet;
 
-use consilience_crdt::model::{EpisodeId, Pattern, PatternId};
-use itertools::Either;
+use consilience_crdt::model::{Digest, EpisodeId, Pattern, PatternId};
+use itertools::{Either, Itertools};
 
 use super::record::Tombstone;
 
@@ -65,7 +65,7 @@ pub enum Verdict {
     Unconfirmed,
     /// There is too little new evidence, even with the episodes of the stored patterns.
     Suppressed,
-    /// Earlier versions let the candidate return, because they do not know the marker that rules
+    /// Earlier versions let the candidate return, because they do not count the marker that rules
     /// this out. If a feed undid the pattern, they would write it again.
     Overruled,
 }
@@ -85,6 +85,48 @@ pub struct Judgement<'a> {
     pub old: BTreeSet<&'a EpisodeId>,
     /// The new evidence. Empty for an unaffected candidate.
     pub new: BTreeSet<&'a EpisodeId>,
+    /// The further evidence that has no names. Empty unless the scope is [`Scope::All`].
+    pub deleted: DeletedEvidence,
+}
+
+/// The reported episodes that have been deleted since, and still count (rule 11).
+#[derive(Default)]
+pub struct DeletedEvidence {
+    /// The number of those that are old evidence, because a later removal has outdated them.
+    pub old: usize,
+    /// The digests of the others, which are distinct.
+    pub new: Vec<Digest>,
+}
+
+impl DeletedEvidence {
+    /// Pools the digests in these tombstones.
+    fn of(covers: &[&Cover<'_>]) -> Self {
+        let tombstones = || covers.iter().map(|cover| cover.tombstone);
+        let ids = || covers.iter().map(|cover| cover.id);
+        let outdated = tombstones().flat_map(|each| each.deleted_outdated_by(ids()));
+        let outdated: BTreeSet<_> = outdated.collect();
+
+        // Each tombstone has already left out what it names or has retracted itself.
+        let others = || tombstones().filter(|_| covers.len() > 1);
+        let is_named = |digest| others().any(|each| each.names(digest));
+        let is_retracted = |digest| others().any(|each| each.retracted.contains(digest));
+
+        let mut evidence = Self::default();
+        let all = tombstones().map(|each| &each.deleted).kmerge().dedup();
+        for digest in all.filter(|digest| !is_named(*digest)) {
+            if outdated.contains(digest) {
+                evidence.old += 1;
+            } else if !is_retracted(digest) {
+                evidence.new.push(*digest);
+            }
+        }
+        evidence
+    }
+
+    /// Like [`outweighs`], with this evidence added to that with names.
+    pub fn outweighs_with(&self, new: usize, old: usize) -> bool {
+        outweighs(new + self.new.len(), old + self.old)
+    }
 }
 
 impl Cover<'_> {
@@ -96,7 +138,7 @@ impl Cover<'_> {
 }
 
 /// Whether this much new evidence brings back a pattern with this much old evidence (rule 9).
-pub fn outweighs(new: usize, old: usize) -> bool {
+fn outweighs(new: usize, old: usize) -> bool {
     new > old
 }
 
@@ -114,6 +156,7 @@ pub fn judge<'a>(
             verdict: Verdict::Unaffected,
             old: BTreeSet::new(),
             new: BTreeSet::new(),
+            deleted: DeletedEvidence::default(),
         };
     }
 
@@ -156,14 +199,17 @@ pub fn judge<'a>(
         new.extend(cited.clone());
     }
 
-    // Rule 9.
+    // Rules 9 and 11. Earlier versions count no deleted reports.
+    let mut deleted = match scope {
+        Scope::All => DeletedEvidence::of(&covers),
+        Scope::Among(_) => DeletedEvidence::default(),
+    };
+    let returns_in_any_version =
+        |new| deleted.outweighs_with(new, old.len()) || outweighs(new, old.len());
     let unconfirmed = cited.filter(|episode| !new.contains(*episode));
-    let mut verdict = if outweighs(new.len(), old.len()) {
+    let mut verdict = if returns_in_any_version(new.len()) {
         Verdict::Returned
-    } else if outweighs(
-        new.len() + unconfirmed.collect::<BTreeSet<_>>().len(),
-        old.len(),
-    ) {
+    } else if returns_in_any_version(new.len() + unconfirmed.collect::<BTreeSet<_>>().len()) {
         Verdict::Unconfirmed
     } else {
         Verdict::Suppressed
@@ -177,15 +223,21 @@ pub fn judge<'a>(
     });
     if tombstones().any(|tombstone| tombstone.is_forever) {
         new.clear();
+        deleted.new.clear();
     } else if may_be_backlog {
         new.retain(|episode| {
             reported.is_some_and(|reported| reported.contains(*episode))
                 || tombstones().any(|tombstone| tombstone.is_reported_in_time(episode))
         });
     }
-    if verdict == Verdict::Returned && !outweighs(new.len(), old.len()) {
+    if verdict == Verdict::Returned && !deleted.outweighs_with(new.len(), old.len()) {
         verdict = Verdict::Overruled;
     }
     debug_assert!(old.is_disjoint(&new), "old evidence is never new");
-    Judgement { verdict, old, new }
+    Judgement {
+        verdict,
+        old,
+        new,
+        deleted,
+    }
 }

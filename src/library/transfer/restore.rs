@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 use std::mem;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use consilience_crdt::model::codec::{content_digest, digest, encode};
 use consilience_crdt::model::{
@@ -24,7 +24,7 @@ use super::load::pull_all;
 use super::parse::Dump;
 use super::spool::Spool;
 use crate::beliefs::BeliefCache;
-use crate::deletion::find_continuations;
+use crate::deletion::SeriesEnds;
 use crate::process::Call;
 use crate::store::Space;
 use crate::tombstone::{Erased, Threshold, Tombstone, retraction_updates, space_of};
@@ -43,6 +43,7 @@ pub struct Restorable<'a> {
     beliefs: Option<(Snapshot, BeliefCache)>,
     /// The deleted episodes of the destination.
     erased: Arc<Erased>,
+    series_ends: OnceLock<SeriesEnds>,
 }
 
 impl<'a> Restorable<'a> {
@@ -68,6 +69,7 @@ impl<'a> Restorable<'a> {
             spool,
             beliefs,
             erased: space.tombstone_index()?.erased().clone(),
+            series_ends: OnceLock::new(),
         })
     }
 
@@ -99,7 +101,22 @@ impl<'a> Restorable<'a> {
             };
             Ok(part.any_episode(|episode| !self.erased.is_deleted(episode)))
         };
-        Ok(!find_continuations(std::slice::from_ref(id), has_episodes)?.is_empty())
+        let ends = self.series_ends()?;
+        Ok(!ends
+            .find_continuations(std::slice::from_ref(id), has_episodes)?
+            .is_empty())
+    }
+
+    /// Returns where the dumped series end. The first call reads all patterns.
+    fn series_ends(&self) -> Result<&SeriesEnds> {
+        if let Some(ends) = self.series_ends.get() {
+            return Ok(ends);
+        }
+        let mut ends = SeriesEnds::default();
+        for (at, _) in self.dump.patterns.values() {
+            ends.note([&self.spool.read_pattern(*at)?.id]);
+        }
+        Ok(self.series_ends.get_or_init(|| ends))
     }
 
     /// Whether a pattern has returned against a tombstone that is still active, and has lost

@@ -7,7 +7,7 @@
 //! A merge holds the feed back until it is complete. If a local write has returned since the merge
 //! began, readers wait for the merge, so that every kind of read shows that write.
 
-mod growth;
+mod edits;
 pub(super) mod journal;
 pub(super) mod spaces;
 
@@ -153,6 +153,20 @@ impl Writer {
                 }
             }
             cursor = Some(changes.cursor);
+        }
+    }
+
+    /// Advances `cursor` to the latest change. Returns the patterns that have changed in between,
+    /// or all of them if that is unknown.
+    pub fn changed_ids(
+        &self,
+        space: &SpaceName,
+        cursor: &mut Option<Cursor>,
+    ) -> Result<BTreeSet<PatternId>> {
+        let read = |cursor| self.changes(space, cursor, Duration::ZERO);
+        match Changes::collect(cursor, read)? {
+            Some(changed) => Ok(changed),
+            None => Ok(self.all_ids(space)?.into_iter().collect()),
         }
     }
 

@@ -189,7 +189,8 @@ impl Writer {
         self.get_with(space, id, Detail::Episodes)
     }
 
-    fn get_with(
+    /// Like [`Writer::get`], but may leave out the episodes.
+    pub fn get_with(
         &self,
         space: &SpaceName,
         id: &PatternId,
@@ -203,15 +204,15 @@ impl Writer {
         })
     }
 
-    /// Whether a pattern is readable, and cites any of `episodes`.
-    pub fn cites_any(
+    /// Returns those of `episodes` that a pattern cites, which is none if it is damaged.
+    pub fn cited(
         &self,
         space: &SpaceName,
         id: &PatternId,
         episodes: &BTreeSet<EpisodeId>,
-    ) -> Result<bool> {
+    ) -> Result<BTreeSet<EpisodeId>> {
         default_if_damaged(self.read_one(space, id, |reader, number, key| {
-            reader.cites_any(number, key, episodes)
+            reader.cited(number, key, episodes)
         }))
     }
 

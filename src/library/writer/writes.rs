@@ -318,18 +318,21 @@ impl Writer {
         })
     }
 
-    /// Removes deleted episodes and their quotes from a pattern. Tombstones are left unchanged.
-    pub fn retract(&self, space: SpaceName, id: PatternId, found: Retraction) -> Result<()> {
+    /// Removes deleted episodes and their quotes from patterns, in one commit. The tombstones of
+    /// those patterns are left unchanged.
+    pub fn retract(&self, space: SpaceName, all: Vec<(PatternId, Retraction)>) -> Result<()> {
         self.wait(OWN_COMMIT, move |writer| {
-            let entries = writer.replica(&space)?.entries_with(&id, &found.episodes)?;
-            let plan = Planned::retract(&id, &entries, &found.episodes, &found.texts);
-            if plan.removes.is_empty() {
-                return Ok(());
-            }
-            writer.write_plan(&space, &id, plan)?;
-            let placeholders = tombstone::cite(&id, found.placeholders).into_iter();
-            writer.update_tombstones(&space, placeholders.map(|update| (update, 0)).collect());
-            Ok(())
+            let retract = |replica: &mut SpaceReplica, (id, found): (PatternId, Retraction)| {
+                let entries = replica.entries_with(&id, &found.episodes)?;
+                let mut events = Vec::new();
+                for plan in found.plans(&id, &entries) {
+                    events.extend(replica.write_plan(&id, plan, false)?);
+                }
+                Ok::<_, replica::Error>(events)
+            };
+            writer
+                .write_each(&space, all.into_iter(), retract)
+                .map(drop)
         })
     }
 

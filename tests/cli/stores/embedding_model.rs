@@ -1,6 +1,6 @@
 //! Follows the steps of the Engram guide for changing the embedding model.
 
-use std::fs;
+use std::ops::Range;
 
 use consilience::{ConnectionSettings, Host, Observation, Tenant};
 
@@ -8,13 +8,17 @@ use crate::{json, ok};
 
 const TOPICS: [&str; 3] = ["gym", "rain", "tea"];
 
-/// Reports each topic with this many episodes. The two models have nothing in common.
-fn report(tenant: &Tenant, model: usize, episodes: usize) {
+fn episodes(topic: &str, numbers: Range<usize>) -> impl Iterator<Item = String> {
+    numbers.map(move |number| format!("{topic}{number}"))
+}
+
+/// Reports each topic with these episodes. The two models have nothing in common.
+fn report(tenant: &Tenant, model: usize, numbers: Range<usize>) {
     let pattern = |(index, topic): (usize, &str)| {
         let mut vector = [0.0; 2 * TOPICS.len()];
         vector[model * TOPICS.len() + index] = 1.0;
         Observation::new(topic)
-            .episodes((0..episodes).map(|number| format!("{topic}{number}")))
+            .episodes(episodes(topic, numbers.clone()))
             .vector(&vector)
     };
     let run = TOPICS.into_iter().enumerate().map(pattern);
@@ -33,39 +37,44 @@ fn ids(rows: &str) -> Vec<String> {
 }
 
 #[test]
-fn after_a_change_of_the_model_no_belief_is_doubled_and_none_has_returned() {
+fn after_a_change_of_the_model_no_belief_of_an_old_tenant_is_doubled_and_none_has_returned() {
     let folder = tempfile::tempdir().unwrap();
-    let [store, before] = ["store", "before.jsonl"].map(|name| folder.path().join(name));
-    let host = Host::open(&store, "server", &ConnectionSettings::default()).unwrap();
-    let tenant = host.tenant("acme").unwrap();
-    let remove_forever = |episode: &str| {
-        for id in ids(&ok(&store, &["--json", "citing", episode])) {
-            ok(&store, &["remove", "--belief", "--forever", "--yes", &id]);
-        }
+    let store = folder.path().join("store");
+    let start = || {
+        let host = Host::open(&store, "server", &ConnectionSettings::default()).unwrap();
+        (host.tenant("acme").unwrap(), host)
     };
-    report(&tenant, 0, 2);
-    remove_forever("tea0");
-    report(&tenant, 0, 3);
+    let run = |line: &str| ok(&store, &Vec::from_iter(line.split(' ')));
 
-    let dump = ok(&store, &["dump", "--all"]);
-    fs::write(&before, &dump).unwrap();
-    report(&tenant, 1, 3);
-    assert_eq!(topics(&tenant), ["gym", "gym", "rain", "rain", "tea"]);
-
-    for removed in ids(&ok(&store, &["--json", "removed"])) {
-        let line = dump.lines().find(|line| line.contains(&removed)).unwrap();
-        assert!(line.contains("\"tea0\""), "{line}");
-        remove_forever("tea0");
+    // A retention job has deleted every episode that the removed belief had.
+    let (tenant, host) = start();
+    report(&tenant, 0, 0..2);
+    let tea = &ids(&run("--json citing tea0"))[0];
+    run(&format!("remove --belief {tea} --forever"));
+    report(&tenant, 0, 2..4);
+    for topic in TOPICS {
+        assert_eq!(tenant.forget(episodes(topic, 0..2)), Ok(true));
     }
-    for old in ids(&ok(&before, &["--space", "acme", "--json", "ls"])) {
-        ok(&store, &["remove", &old]);
+    host.close();
+
+    run("beliefs --set-threshold 0.9");
+    let before = ids(&run("--json ls"));
+    assert_eq!(ids(&run("--json removed")), [tea.as_str()]);
+    run("observe new-tea --embedding 0,0,0,0.1,0,1");
+    run("remove --belief new-tea --forever");
+
+    let (tenant, _host) = start();
+    report(&tenant, 1, 2..4);
+    assert_eq!(topics(&tenant), ["gym", "gym", "rain", "rain"]);
+    for old in before {
+        run(&format!("remove -- {old}"));
     }
 
-    for episodes in [3, 4, 20] {
-        report(&tenant, 1, episodes);
+    for end in [4, 5, 20] {
+        report(&tenant, 1, 2..end);
         assert_eq!(topics(&tenant), ["gym", "rain"]);
         for belief in tenant.beliefs().iter() {
-            assert_eq!(belief.episode_count, episodes);
+            assert_eq!(belief.episode_count, end - 2);
             assert_eq!(belief.embedding()[..TOPICS.len()], [0.0; TOPICS.len()]);
         }
     }

@@ -42,8 +42,9 @@ fn nodes() -> [Node; 2] {
 fn a_retracted_episode_returns_under_no_other_id_until_it_is_cited_again() {
     for node in nodes() {
         node.space.retract("p", ["1"]).unwrap();
-        node.report([rain("q", 1..4)]);
-        assert_eq!(node.space.get("q").unwrap().unwrap().episodes.len(), 2);
+        // A report of all remaining episodes would give the pattern an embedding again.
+        node.report([rain("q", 1..3)]);
+        assert_eq!(node.space.get("q").unwrap().unwrap().episodes.len(), 1);
 
         let offline = Node::new(true);
         offline.report([rain("r", 1..4)]);

@@ -25,6 +25,8 @@ pub struct Removal {
     /// The index of each episode that the removed patterns cited, and that counts as evidence.
     cited: Vec<usize>,
     is_forever: bool,
+    /// Whether one of the patterns had an embedding.
+    has_meaning: bool,
     /// The tombstone events that the node had afterwards, unless it crashed.
     tombstones: Option<Versions>,
 }
@@ -149,6 +151,7 @@ impl Cluster {
                 .filter(|index| old.contains(&all[*index]))
                 .collect(),
             is_forever,
+            has_meaning,
             tombstones,
         });
         self.count_evidence(tenant, topic);
@@ -262,6 +265,16 @@ impl Cluster {
         };
         let mut removals = self.removals.get(&(tenant, topic)).into_iter().flatten();
         removals.any(|removal| removal.is_forever)
+    }
+
+    /// Whether each removal of a belief knows its meaning. One that does not applies only to its
+    /// own id, so the belief can come back under another without having outweighed it.
+    pub(super) fn is_removed_by_meaning(&self, tenant: usize, subject: Subject) -> bool {
+        let Subject::Topic(topic) = subject else {
+            return true;
+        };
+        let mut removals = self.removals.get(&(tenant, topic)).into_iter().flatten();
+        removals.all(|removal| removal.has_meaning)
     }
 
     pub(super) fn erase_belief(&mut self, node: usize, tenant: usize, topic: usize) -> Result {

@@ -104,7 +104,10 @@ impl Cluster {
     ) -> Option<(Vec<usize>, Opinion)> {
         let mut episodes = self.oracle.episodes_of(tenant, Some(Subject::Topic(topic)));
         episodes.retain(|episode| self.nodes[node].found.contains(episode));
-        let opinion = Opinion::new(episodes.len() + 3 * node, episodes.len());
+        let opinion = Opinion::new(
+            episodes.len() + 3 * node + self.nodes[node].revision,
+            episodes.len(),
+        );
         (!episodes.is_empty()).then_some((episodes, opinion))
     }
 
@@ -201,7 +204,7 @@ impl Cluster {
     }
 
     /// Whether no injected fault has affected a node, or is about to.
-    fn is_undisturbed(&self, node: usize) -> bool {
+    pub(super) fn is_undisturbed(&self, node: usize) -> bool {
         let node = &self.nodes[node];
         !self.has_damage && !node.may_have_failed() && node.machine().failing_reads.is_empty()
     }
@@ -216,10 +219,15 @@ impl Cluster {
                 continue;
             };
             if self.oracle.is_plain_but_for_deletions(tenant, subject) && !node.is_failing() {
+                // A report reaches a belief without an embedding only if it has all its episodes.
                 let is_reported = |belief: &&Arc<BeliefSummary>| {
                     let mut cited = belief.episodes().map(|id| number_of(id.as_str()));
-                    !belief.embedding().is_empty()
-                        && cited.any(|episode| episodes.contains(&episode))
+                    let is_found = |episode| episodes.contains(&episode);
+                    if belief.embedding().is_empty() {
+                        cited.all(is_found)
+                    } else {
+                        cited.any(is_found)
+                    }
                 };
                 let beliefs = reader.beliefs();
                 let has_quote = beliefs
@@ -402,31 +410,43 @@ impl Cluster {
         let episodes: Vec<_> = (0..count)
             .filter_map(|index| choose(&all, choice + 2 * index))
             .collect();
+        let mut unknown: Vec<_> = (1..count)
+            .map(|index| format!("unknown-{choice}-{index}"))
+            .collect();
+        unknown.extend((count > 1).then(|| "too long ".repeat(30)));
+        self.delete(node, tenant, &episodes, unknown)
+    }
+
+    /// Deletes episodes in one call, which also names the other `ids`.
+    pub(super) fn delete(
+        &mut self,
+        node: usize,
+        tenant: usize,
+        episodes: &[usize],
+        mut ids: Vec<String>,
+    ) -> Result {
         if episodes.is_empty() {
             return Ok(());
         }
-        self.oracle.waive(&[Kept, CitedAgain], &episodes);
-        self.oracle.leave_traces(&episodes);
-        for episode in &episodes {
+        self.oracle.waive(&[Kept, CitedAgain], episodes);
+        self.oracle.leave_traces(episodes);
+        for episode in episodes {
             self.oracle.note_deletion(*episode);
         }
 
-        let mut ids: Vec<_> = (1..count)
-            .map(|index| format!("unknown-{choice}-{index}"))
-            .collect();
-        ids.extend((count > 1).then(|| "too long ".repeat(30)));
         ids.extend(episodes.iter().copied().map(id_of));
         let spreads = self.nodes[node]
             .host()
             .tenant(TENANTS[tenant])?
             .forget(ids)?;
-        assert_eq!(
-            spreads,
-            self.nodes[node].replicates(tenant),
+        // A deletion cannot leave a node whose log is damaged.
+        let is_held_back = !spreads && !self.is_sound(node);
+        assert!(
+            spreads == self.nodes[node].replicates(tenant) || is_held_back,
             "forget has the wrong result"
         );
         if !self.nodes[node].dropped.contains(&tenant) {
-            self.promise(node, &[Forgotten], &episodes);
+            self.promise(node, &[Forgotten], episodes);
         }
         Ok(())
     }

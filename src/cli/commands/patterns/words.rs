@@ -319,7 +319,7 @@ fn list_removed(memory: &Memory, words: &str, cli: &Cli) -> Result<()> {
             "pattern": entry.pattern,
             "label": entry.label,
             "episodes": entry.episodes,
-            "new": entry.episodes.len(),
+            "new": entry.episodes.len() + entry.deleted,
             "known": entry.removed,
             "removal": if entry.is_forever { "forever" } else { "until new evidence" },
         })

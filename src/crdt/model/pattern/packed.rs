@@ -46,16 +46,25 @@ enum Slot {
 impl PackedEpisodes {
     /// Adds episodes, which may be present already.
     pub fn extend(&mut self, episodes: &BTreeSet<EpisodeId>) {
-        let mut by_length = BTreeMap::<usize, Vec<&str>>::new();
-        for id in episodes.iter().map(EpisodeId::as_str) {
-            by_length.entry(id.len()).or_default().push(id);
-        }
-        for (length, ids) in by_length {
+        for (length, ids) in by_length(episodes) {
             let group = match self.by_length.get(&length) {
                 Some(old) => old.with(&ids).unwrap_or_else(|| old.widened_with(&ids)),
                 None => Group::new(&ids),
             };
             self.by_length.insert(length, group.into());
+        }
+    }
+
+    /// Removes episodes, which may be absent already.
+    pub fn remove(&mut self, episodes: &BTreeSet<EpisodeId>) {
+        for (length, ids) in by_length(episodes) {
+            let Some(old) = self.by_length.remove(&length) else {
+                continue;
+            };
+            let group = old.without(&ids);
+            if group.records.len() > 0 {
+                self.by_length.insert(length, group.into());
+            }
         }
     }
 
@@ -140,6 +149,15 @@ impl PackedEpisodes {
     }
 }
 
+/// Groups ids by their length, in ascending order.
+fn by_length(episodes: &BTreeSet<EpisodeId>) -> BTreeMap<usize, Vec<&str>> {
+    let mut by_length = BTreeMap::<usize, Vec<&str>>::new();
+    for id in episodes.iter().map(EpisodeId::as_str) {
+        by_length.entry(id.len()).or_default().push(id);
+    }
+    by_length
+}
+
 impl fmt::Debug for PackedEpisodes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.iter()).finish()
@@ -176,6 +194,20 @@ impl Group {
             template: self.template.clone(),
             records: self.records.with(&new),
         })
+    }
+
+    /// Returns a copy without these sorted `ids`.
+    fn without(&self, ids: &[&str]) -> Self {
+        let mut removed = Vec::with_capacity(ids.len() * self.records.width());
+        let mut buffer = [0; NAME_MAX];
+        for id in ids {
+            removed.extend_from_slice(self.encode(id, &mut buffer).unwrap_or_default());
+        }
+
+        Self {
+            template: self.template.clone(),
+            records: self.records.without(&removed),
+        }
     }
 
     /// Like [`Self::with`], but packs all ids again with a new template.
@@ -304,13 +336,23 @@ mod tests {
                 let ids: BTreeSet<_> = (0..count)
                     .map(|_| any_id(&mut random, 1 + round / 4))
                     .collect();
-                for (packed, expected) in sets.iter_mut().filter(|_| random.u8(..4) > 0) {
+                for (packed, expected) in &mut sets {
+                    if random.u8(..4) == 0 {
+                        continue;
+                    }
                     assert!(
                         ids.iter()
                             .all(|id| packed.contains(id.as_str()) == expected.contains(id))
                     );
                     packed.extend(&ids);
                     expected.extend(ids.clone());
+
+                    let share = random.choice([0, 0, 10, 90]).unwrap();
+                    let absent = any_id(&mut random, 1 + round / 4);
+                    let removed = expected.iter().filter(|_| random.u8(..100) < share);
+                    let removed: BTreeSet<_> = removed.cloned().chain([absent]).collect();
+                    packed.remove(&removed);
+                    *expected = &*expected - &removed;
                 }
 
                 let [(packed, expected), (other, others)] = &sets;

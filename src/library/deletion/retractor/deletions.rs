@@ -1,46 +1,59 @@
 //! Finds the deleted episodes in one space, and retracts them.
 //!
-//! A changed pattern is checked once. Deletions from other nodes arrive as salted digests, so all
-//! patterns are tested against those. Each process checks all patterns once.
+//! A changed pattern is checked once, and each process checks all patterns once. A new deletion is
+//! looked up by name if that is known (`names.rs`). Otherwise, all episodes are hashed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use consilience_crdt::model::{Change, EpisodeId, Part, Pattern, PatternId, Quote, SpaceName};
+use consilience_crdt::model::{
+    Change, EditKind, EpisodeId, Part, Pattern, PatternId, Quote, SpaceName,
+};
+use itertools::Itertools;
 
-use super::sentinels::{Sentinels, changed};
-use crate::deletion::continuations::find_continuations;
+use super::sentinels::Sentinels;
+use crate::deletion::continuations::StoredSeries;
 use crate::search::Search;
 use crate::storage::Detail;
-use crate::tombstone::{Erased, is_sentinel, space_of};
+use crate::tombstone::{Erased, Retraction, is_sentinel, space_of};
 use crate::writer::{Cursor, ErrorKind, Result, Writer, random};
+
+/// Up to this many patterns, looking into each one is cheaper than keeping a search index.
+const UNINDEXED_SPACE_MAX: usize = 256;
+/// The most patterns that one commit retracts from. Other writers wait for it.
+const PATTERNS_PER_COMMIT: usize = 64;
 
 pub struct Deletions {
     space: SpaceName,
     sentinels: Arc<Sentinels>,
+    series: Arc<StoredSeries>,
     erased: Arc<Erased>,
     cursor: Option<Cursor>,
     /// The deletions for which all patterns have been checked or queued.
     covered: Arc<Erased>,
-    /// The number of this node's later deletions, whose patterns were queued by a lookup.
-    looked_up: usize,
-    /// The patterns to check, each with how much of it must be read.
-    queued: BTreeMap<PatternId, Detail>,
+    queued: BTreeMap<PatternId, Suspects>,
     /// The patterns with a quote or without episodes, which a lookup by episode does not find.
     unindexed: BTreeSet<PatternId>,
     /// Whether the `unindexed` patterns need another check, which does not read their episodes.
     has_stale_unindexed: bool,
 }
 
+/// The episodes of a queued pattern that may be deleted.
+enum Suspects {
+    All,
+    /// Only these, so the others of a large pattern are not read.
+    Only(BTreeSet<EpisodeId>),
+}
+
 impl Deletions {
-    pub fn new(space: SpaceName, sentinels: Arc<Sentinels>) -> Self {
+    pub fn new(sentinels: Arc<Sentinels>, series: Arc<StoredSeries>) -> Self {
         Self {
-            space,
+            space: series.space.clone(),
             sentinels,
+            series,
             erased: Arc::default(),
             cursor: None,
             covered: Arc::default(),
-            looked_up: 0,
             queued: BTreeMap::new(),
             unindexed: BTreeSet::new(),
             has_stale_unindexed: false,
@@ -55,57 +68,74 @@ impl Deletions {
         search: &Search,
     ) -> Result<()> {
         self.read_sentinels(writer)?;
-        episodes.retain(|episode| !self.erased.is_deleted(episode.as_str()));
-        if self.cursor.is_some() && !episodes.is_empty() {
-            self.queue(search.citing(&self.space, &episodes)?);
-        }
+        let before = self.erased.clone();
+        episodes.retain(|episode| !before.is_deleted(episode.as_str()));
+        self.update_sentinels(before.delete(&episodes, random()?)?, writer)?;
 
-        self.update_sentinels(self.erased.delete(&episodes, random()?)?, writer)?;
-        self.looked_up += episodes.len();
-        self.retract(writer)
+        self.read_sentinels(writer)?;
+        self.sentinels
+            .names
+            .learn(&self.erased.since(&before), &episodes);
+        let result = self.retract(writer, Some(search));
+        self.sentinels.names.trim();
+        result
     }
 
-    /// Retracts the deleted episodes from the patterns that may have any.
-    pub fn retract(&mut self, writer: &Writer) -> Result<()> {
+    /// Retracts the deleted episodes from the patterns that may have any. Without `search`, a new
+    /// deletion takes a look into each pattern.
+    pub fn retract(&mut self, writer: &Writer, search: Option<&Search>) -> Result<()> {
         // Retracting a pattern's last episode takes a second round, which removes the rest.
-        if self.check_changes(writer)? {
+        self.queue_changes(writer, search)?;
+        if self.check_queued(writer)? {
             self.has_stale_unindexed = true;
-            self.check_changes(writer)?;
+            self.queue_changes(writer, search)?;
+            self.check_queued(writer)?;
         }
         Ok(())
     }
 
-    /// Returns whether any episode or quote was retracted.
-    fn check_changes(&mut self, writer: &Writer) -> Result<bool> {
+    fn is_tombstone(&self) -> bool {
+        self.space == self.sentinels.space
+    }
+
+    /// Queues the patterns that new deletions or new writes may have given a deleted episode.
+    fn queue_changes(&mut self, writer: &Writer, search: Option<&Search>) -> Result<()> {
         self.read_sentinels(writer)?;
-        let is_tombstone = self.space == self.sentinels.space;
         if self.cursor.is_some() && !Arc::ptr_eq(&self.erased, &self.covered) {
-            self.queue_for_new_deletions(writer)?;
+            self.queue_for_new_deletions(writer, search)?;
         }
 
         let mut cursor = self.cursor;
-        let mut changed = changed(writer, &self.space, &mut cursor)?;
-        changed.retain(|id| !(is_tombstone && is_sentinel(id)));
-        // Of a large pattern that has only grown, the new episodes are all that needs a check.
-        for (id, growth) in writer.growth(&self.space, &changed, self.cursor) {
-            if !is_tombstone && !self.erased.has_deleted_any(&growth.added) {
-                changed.remove(&id);
+        let mut changed = writer.changed_ids(&self.space, &mut cursor)?;
+        changed.retain(|id| !(self.is_tombstone() && is_sentinel(id)));
+        let mut edits = writer.edits(&self.space, &changed, self.cursor);
+        for id in changed {
+            let Some(edit) = edits.remove(&id) else {
+                self.queued.insert(id, Suspects::All);
+                continue;
+            };
+            // Any other kind of edit can leave a pattern without episodes.
+            let deleted = self.erased.deleted_among(&edit.added, self.is_tombstone());
+            if edit.kind != EditKind::Growth || !deleted.is_empty() {
+                self.queue(id, deleted);
             }
         }
-        // A retraction brings no deleted episode, but can leave a pattern without any.
-        for id in writer.shrunk(&self.space, &changed, self.cursor) {
-            changed.remove(&id);
-            self.queued.entry(id).or_insert(Detail::FewEpisodes);
-        }
-        self.queue(changed);
         self.cursor = cursor;
         self.covered = self.erased.clone();
-        self.looked_up = 0;
-
         self.queue_unindexed();
+        Ok(())
+    }
+
+    /// Returns whether any episode or quote was retracted.
+    fn check_queued(&mut self, writer: &Writer) -> Result<bool> {
         let is_main = self.sentinels.space == space_of(&self.space);
+        let is_tombstone = self.is_tombstone();
         let mut retractions = Vec::new();
-        for (id, &detail) in &self.queued {
+        for (id, suspects) in &self.queued {
+            let detail = match suspects {
+                Suspects::All => Detail::Episodes,
+                Suspects::Only(_) => Detail::FewEpisodes,
+            };
             let Some(pattern) = writer.get_readable_with(&self.space, id, detail)? else {
                 self.unindexed.remove(id);
                 continue;
@@ -118,32 +148,48 @@ impl Deletions {
                 self.unindexed.remove(id);
             }
 
-            if is_main && must_disappear(&pattern, &self.erased, &self.space, writer)? {
+            // If a continuation loses its last episodes below, the next round comes back here.
+            let detail = Detail::FewEpisodes;
+            if is_main && must_disappear(&pattern, &self.erased, &self.series, detail, writer)? {
                 writer.undo_if_without_episodes(self.space.clone(), id.clone())?;
             }
-            let found =
-                self.erased
-                    .retraction(id, &pattern.episodes, pattern.texts(), is_tombstone);
+            let episodes = match suspects {
+                Suspects::Only(episodes) if !pattern.is_whole() => episodes,
+                _ => &pattern.episodes,
+            };
+            let found = self
+                .erased
+                .retraction(id, episodes, pattern.texts(), is_tombstone);
             retractions.extend(found.map(|found| (id.clone(), found)));
         }
 
+        let has_retracted = !retractions.is_empty();
         if is_main {
             let ids = retractions.iter().map(|(id, _)| id);
             let updates = self.erased.record_episode_deletions(ids, random()?)?;
             self.update_sentinels(updates, writer)?;
         }
-        let has_retracted = !retractions.is_empty();
-        for (id, found) in retractions {
-            writer.retract(self.space.clone(), id, found)?;
-        }
+        self.write(retractions, writer)?;
         self.queued.clear();
         Ok(has_retracted)
     }
 
-    /// Queues patterns that may have a deleted episode.
-    fn queue(&mut self, ids: impl IntoIterator<Item = PatternId>) {
-        let whole = ids.into_iter().map(|id| (id, Detail::Episodes));
-        self.queued.extend(whole);
+    fn write(&self, retractions: Vec<(PatternId, Retraction)>, writer: &Writer) -> Result<()> {
+        for batch in &retractions.into_iter().chunks(PATTERNS_PER_COMMIT) {
+            writer.retract(self.space.clone(), batch.collect())?;
+        }
+        Ok(())
+    }
+
+    /// Queues a pattern, of whose episodes the `suspects` may be deleted.
+    fn queue(&mut self, id: PatternId, suspects: BTreeSet<EpisodeId>) {
+        let queued = self
+            .queued
+            .entry(id)
+            .or_insert(Suspects::Only(BTreeSet::new()));
+        if let Suspects::Only(queued) = queued {
+            queued.extend(suspects);
+        }
     }
 
     /// Queues the `unindexed` patterns that need another check. A pattern without episodes also
@@ -157,24 +203,39 @@ impl Deletions {
         }
         for id in &self.unindexed {
             if are_all_stale || series.contains(&Part::of(id).series) {
-                self.queued.entry(id.clone()).or_insert(Detail::FewEpisodes);
+                self.queued
+                    .entry(id.clone())
+                    .or_insert(Suspects::Only(BTreeSet::new()));
             }
         }
     }
 
-    /// Queues the patterns with an episode that another node has deleted since the last check.
-    fn queue_for_new_deletions(&mut self, writer: &Writer) -> Result<()> {
+    /// Queues the patterns with an episode that has been deleted since the last check.
+    fn queue_for_new_deletions(&mut self, writer: &Writer, search: Option<&Search>) -> Result<()> {
         let new = self.erased.since(&self.covered);
-        if new.deleted_count() == self.looked_up {
+        if new.deleted_count() == 0 {
             return Ok(());
         }
-        let is_tombstone = self.space == self.sentinels.space;
-        for id in writer.all_ids(&self.space)? {
-            if !(is_tombstone && is_sentinel(&id))
-                && let Some(pattern) = writer.get_readable(&self.space, &id)?
-                && new.needs_redaction(&pattern, is_tombstone)
+        let new = self
+            .sentinels
+            .identify(new, &self.space, self.cursor, writer);
+
+        let is_indexed = writer.existing(&self.space)?.patterns > UNINDEXED_SPACE_MAX;
+        let mut ids = match search.zip(new.sought()) {
+            Some((search, sought)) if is_indexed => search.citing(&self.space, sought)?,
+            _ => writer.all_ids(&self.space)?,
+        };
+        ids.retain(|id| !(self.is_tombstone() && is_sentinel(id)));
+        for id in ids {
+            if let Some(sought) = new.sought() {
+                let cited = writer.cited(&self.space, &id, sought)?;
+                if !cited.is_empty() {
+                    self.queue(id, cited);
+                }
+            } else if let Some(pattern) = writer.get_readable(&self.space, &id)?
+                && new.affect(&pattern, None)
             {
-                self.queue([id]);
+                self.queued.insert(id, Suspects::All);
             }
         }
         Ok(())
@@ -200,39 +261,27 @@ impl Deletions {
 
 /// Whether deletions have [emptied](Erased::is_emptied_by_deletions) a pattern, and no later part
 /// has episodes left. Only the first part has the description.
+///
+/// The later parts are read with this `detail`. One whose episodes it omits counts as having some.
 pub fn must_disappear(
     pattern: &Pattern,
     erased: &Erased,
-    space: &SpaceName,
+    series: &StoredSeries,
+    detail: Detail,
     writer: &Writer,
 ) -> Result<bool> {
     if !pattern.is_whole() || !erased.is_emptied_by_deletions(pattern) {
         return Ok(false);
     }
 
-    match has_live_continuation(&pattern.id, erased, space, writer) {
+    let is_live = |id: &PatternId| match writer.get_with(&series.space, id, detail) {
+        Ok(Some(part)) => Ok(!part.is_whole() || part.any_episode(|id| !erased.is_deleted(id))),
+        Ok(None) => Ok(false),
         // A repair may restore the episodes of a damaged part.
-        Err(error) if error.kind() == ErrorKind::Damaged => Ok(false),
-        result => Ok(!result?),
-    }
-}
-
-/// Whether a later part of a pattern has an episode that is not deleted.
-fn has_live_continuation(
-    first: &PatternId,
-    erased: &Erased,
-    space: &SpaceName,
-    writer: &Writer,
-) -> Result<bool> {
-    let exists = |id: &PatternId| -> Result<bool> {
-        Ok(writer.get(space, id)?.is_some() || writer.get(&space_of(space), id)?.is_some())
+        Err(error) if error.kind() == ErrorKind::Damaged => Ok(true),
+        Err(error) => Err(error),
     };
-    for id in find_continuations(std::slice::from_ref(first), exists)? {
-        if let Some(part) = writer.get(space, &id)?
-            && part.any_episode(|episode| !erased.is_deleted(episode))
-        {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    let first = std::slice::from_ref(&pattern.id);
+    let ends = series.ends_of(first, writer)?;
+    Ok(ends.find_continuations(first, is_live)?.is_empty())
 }

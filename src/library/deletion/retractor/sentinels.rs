@@ -1,19 +1,19 @@
 //! A copy in memory of the deletions and erasures that one tombstone space records. Loading them
 //! writes nothing.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use consilience_crdt::model::{PatternId, SpaceName};
 use consilience_crdt::replica::Position;
 
-use crate::tombstone::{Erased, ErasedHeader, Sentinel, holds_digests};
-use crate::writer::{Changes, Cursor, Result, Writer, lock};
+use super::names::Names;
+use crate::tombstone::{Erased, ErasedHeader, NewDeletions, Sentinel, holds_digests};
+use crate::writer::{Cursor, Result, Writer, lock};
 
 pub struct Sentinels {
     /// The tombstone space, which may not exist.
     pub space: SpaceName,
+    pub names: Arc<Names>,
     loaded: Mutex<Loaded>,
 }
 
@@ -30,9 +30,10 @@ struct Loaded {
 }
 
 impl Sentinels {
-    pub fn new(space: SpaceName) -> Self {
+    pub fn new(space: SpaceName, names: Arc<Names>) -> Self {
         Self {
             space,
+            names,
             loaded: Mutex::default(),
         }
     }
@@ -63,6 +64,24 @@ impl Sentinels {
         loaded.header.has_deletions.then(|| loaded.erased.clone())
     }
 
+    /// Prepares the deletions in `new` for a reader of `space` who is at the cursor `since`.
+    pub fn identify(
+        &self,
+        new: Erased,
+        space: &SpaceName,
+        since: Option<Cursor>,
+        writer: &Writer,
+    ) -> NewDeletions {
+        let mut names = self.names.of(&new);
+        if names.is_none() {
+            self.names
+                .learn(&new, &writer.removed_episodes(space, since));
+            names = self.names.of(&new);
+            self.names.trim();
+        }
+        NewDeletions::new(new, names, *space == self.space)
+    }
+
     /// Loads the erased and deleted episodes. Returns the same `Arc` until a sentinel changes.
     pub fn erased(&self, writer: &Writer) -> Result<Arc<Erased>> {
         let mut loaded = lock(&self.loaded);
@@ -82,12 +101,16 @@ impl Loaded {
 
     fn read_changes(&mut self, writer: &Writer, space: &SpaceName) -> Result<()> {
         let mut cursor = self.cursor;
-        let mut ids = changed(writer, space, &mut cursor)?;
+        let mut ids = writer.changed_ids(space, &mut cursor)?;
         ids.retain(holds_digests);
+        let edits = writer.edits(space, &ids, self.cursor);
         let mut sentinels = Vec::new();
         for id in ids {
-            // A sentinel that has become unreadable keeps its effect.
-            if let Some(pattern) = writer.get_readable(space, &id)? {
+            let known = self.erased.sentinel(&id).zip(edits.get(&id));
+            if let Some(edited) = known.and_then(|(old, edit)| old.edited(edit)) {
+                sentinels.push((id, Some(edited)));
+            } else if let Some(pattern) = writer.get_readable(space, &id)? {
+                // A sentinel that has become unreadable keeps its effect.
                 sentinels.push((id, Some(Sentinel::read(&pattern))));
             }
         }
@@ -96,19 +119,5 @@ impl Loaded {
         }
         self.cursor = cursor;
         Ok(())
-    }
-}
-
-/// Returns the patterns that have changed after `cursor`, or all of them if that is unknown.
-pub fn changed(
-    writer: &Writer,
-    space: &SpaceName,
-    cursor: &mut Option<Cursor>,
-) -> Result<BTreeSet<PatternId>> {
-    match Changes::collect(cursor, |cursor| {
-        writer.changes(space, cursor, Duration::ZERO)
-    })? {
-        Some(changed) => Ok(changed),
-        None => Ok(writer.all_ids(space)?.into_iter().collect()),
     }
 }

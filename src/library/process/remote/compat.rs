@@ -9,7 +9,7 @@ use consilience_crdt::model::Change;
 use consilience_crdt::model::codec::{encode, key};
 use serde::de::DeserializeOwned;
 
-use crate::deletion::find_continuations;
+use crate::deletion::SeriesEnds;
 use crate::process::calls::{Call, Reply, Request};
 use crate::process::network::NetworkCall;
 use crate::process::status::QuickStatus;
@@ -139,7 +139,7 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
         Call::Continuations(space, ids) => {
             let mut found = Vec::new();
             for space in [space.clone(), space_of(space)] {
-                found.extend(find_continuations(ids, |id| {
+                found.extend(SeriesEnds::default().find_continuations(ids, |id| {
                     let pattern = holder.call(&Call::get(space.clone(), id.clone()));
                     pattern.map(|pattern| pattern.is_some())
                 })?);

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use consilience_crdt::model::{PatternId, SpaceName};
+use consilience_crdt::model::{PatternId, SpaceName, large_episodes};
 
 use super::files::delete_index;
 use super::runs::{Runs, Sorter};
@@ -99,7 +99,7 @@ impl Update<'_> {
 
         if let Some((mut ids, cursor)) = self.backlog(index, end)? {
             index.unsaved.changes += ids.len();
-            let still_valid = self.only_grown(index, &ids)?;
+            let still_valid = self.still_large(index, &ids)?;
             ids.retain(|id| !still_valid.contains(id));
             for id in &ids {
                 (self.report)(0.0)?;
@@ -166,27 +166,26 @@ impl Update<'_> {
         Ok(Some((ids.into_iter().collect(), cursor)))
     }
 
-    /// Returns the patterns among `changed` that are indexed as large, and have only grown since.
-    fn only_grown(
+    /// Returns the patterns among `changed` that were and still are large, and have kept their
+    /// description. The index has none of their episodes, so their documents are still valid.
+    fn still_large(
         &self,
         index: &SearchIndex,
         changed: &[PatternId],
     ) -> Result<BTreeSet<PatternId>> {
         let large = index.large()?;
-        let mut grown = BTreeSet::new();
-        if !large.is_empty() {
-            for id in self
-                .writer
-                .growth(self.space, changed, index.cursor)
-                .into_keys()
+        let mut still_large = BTreeSet::new();
+        if large.is_empty() {
+            return Ok(still_large);
+        }
+        for (id, edit) in self.writer.edits(self.space, changed, index.cursor) {
+            if edit.episode_count > large_episodes()
+                && matches!(index.document(&id)?, Some(number) if large.binary_search(&number).is_ok())
             {
-                if matches!(index.document(&id)?, Some(number) if large.binary_search(&number).is_ok())
-                {
-                    grown.insert(id);
-                }
+                still_large.insert(id);
             }
         }
-        Ok(grown)
+        Ok(still_large)
     }
 
     /// Completes `index` with `runs`, in a new file or in memory.

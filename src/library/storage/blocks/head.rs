@@ -42,9 +42,10 @@ pub struct Head {
     pub(super) checksum: u64,
     /// The digest of all entries, or `None` if it has not been computed since the last change.
     pub(super) digest: Option<Digest>,
-    /// From this log position on, the only changes are events in which an engine has added episodes
-    /// or replaced its opinion.
-    pub growing_since: Position,
+    /// From this log position on, the only changes are events that name the episodes which they
+    /// remove, and that change no description. Earlier versions also move it for a manual event and
+    /// for any removal.
+    pub editable_since: Position,
 }
 
 impl Row {
@@ -99,7 +100,7 @@ impl Head {
         stored: &Stored,
         episode_count: usize,
         checksum: u64,
-        growing_since: Position,
+        editable_since: Position,
     ) -> Self {
         let mut head = Self {
             pattern: stored.pattern.clone(),
@@ -110,7 +111,7 @@ impl Head {
             episode_bytes: 0,
             checksum,
             digest: Some(stored.digest),
-            growing_since,
+            editable_since,
         };
         for (dot, entry) in stored.entries.iter() {
             head.add_entry(dot, entry);

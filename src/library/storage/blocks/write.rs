@@ -6,7 +6,7 @@
 use std::io;
 
 use consilience_crdt::model::codec::encoded_length;
-use consilience_crdt::model::{DescriptionParts, Digest, Entry, Event, Parts, Size};
+use consilience_crdt::model::{DescriptionParts, Digest, Dot, Entry, Event, Parts, Removed, Size};
 use consilience_crdt::replica::{InPlace, Places, Position, Stored};
 use itertools::{EitherOrBoth, Itertools};
 
@@ -109,11 +109,11 @@ impl PatternRows<'_> {
         let Head {
             episode_count,
             checksum,
-            growing_since,
+            editable_since,
             ..
         } = head;
         let stored = self.with_blocks(head)?.into_stored()?;
-        let head = Head::new(&stored, episode_count, checksum, growing_since);
+        let head = Head::new(&stored, episode_count, checksum, editable_since);
         updates.push(self.row_update(Some(head.encode())));
         Ok((stored.digest, head.size()))
     }
@@ -241,8 +241,8 @@ fn edits_of<'a>(event: &'a Event, head: &Head) -> Option<Vec<(Pair<'a>, Edit)>> 
 
 /// Applies the part of an event that concerns no block.
 fn update_head(head: &mut Head, event: &Event, contents: &Places, now: Position) {
-    if !is_growth(event, head) {
-        head.growing_since = now;
+    if changes_description(event, head) {
+        head.editable_since = now;
     }
     head.digest = None;
 
@@ -259,25 +259,14 @@ fn update_head(head: &mut Head, event: &Event, contents: &Places, now: Position)
         .retain(|digest, _| referenced.contains(digest));
 }
 
-/// Whether an event leaves [`Head::growing_since`] as it is.
-fn is_growth(event: &Event, head: &Head) -> bool {
-    let removes_only_opinions = event.removes.iter().all(|(dot, removed)| {
-        let is_opinion = match (&removed.parts, head.entries.get(dot)) {
-            (Parts::All, entry) => entry.is_some_and(|entry| entry.description.is_none()),
-            (
-                Parts::Some {
-                    episodes,
-                    description,
-                    ..
-                },
-                _,
-            ) => episodes.is_empty() && *description == DescriptionParts::NONE,
-        };
-        is_opinion && dot.actor.is_engine()
-    });
-
-    event.dot.actor.is_engine()
-        && !event.writes.is_empty()
-        && event.writes.description.is_none()
-        && removes_only_opinions
+/// Whether an event writes a description, or may remove a part of one.
+fn changes_description(event: &Event, head: &Head) -> bool {
+    let removes_description = |(dot, removed): (&Dot, &Removed)| match removed.parts {
+        Parts::All => head
+            .entries
+            .get(dot)
+            .is_none_or(|entry| entry.description.is_some()),
+        Parts::Some { description, .. } => description != DescriptionParts::NONE,
+    };
+    event.writes.description.is_some() || event.removes.iter().any(removes_description)
 }

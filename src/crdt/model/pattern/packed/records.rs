@@ -1,7 +1,7 @@
 //! An immutable sorted set of byte strings of equal width.
 //!
-//! The records are concatenated in **chunks**. An insertion copies one chunk, and shares the others
-//! with the earlier set. No chunk is empty.
+//! The records are concatenated in **chunks**. An insertion or a removal copies one chunk, and
+//! shares the others with the earlier set. No chunk is empty.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -46,27 +46,50 @@ impl Records {
     }
 
     /// Returns the union with `new`, whose records are sorted, distinct and concatenated.
-    pub fn with(&self, mut new: &[u8]) -> Self {
-        debug_assert!(new.chunks(self.width).is_sorted_by(|a, b| a < b));
-        let mut union = Self::new(self.width);
-        union.chunks.reserve_exact(self.chunks.len());
+    pub fn with(&self, new: &[u8]) -> Self {
+        if self.chunks.is_empty() {
+            let mut all = Self::new(self.width);
+            all.append(new);
+            return all;
+        }
+        self.edited(new, |chunk, new| self.merge(chunk, new))
+    }
+
+    /// Returns a copy without `removed`, whose records are sorted, distinct and concatenated.
+    pub fn without(&self, removed: &[u8]) -> Self {
+        self.edited(removed, |chunk, removed| self.subtract(chunk, removed))
+    }
+
+    /// Returns a copy in which `edit` has replaced each chunk whose range has some of `records`.
+    fn edited(&self, mut records: &[u8], edit: impl Fn(&[u8], &[u8]) -> Vec<u8>) -> Self {
+        debug_assert!(records.chunks(self.width).is_sorted_by(|a, b| a < b));
+        let mut edited = Self::new(self.width);
+        edited.chunks.reserve_exact(self.chunks.len());
         for (index, chunk) in self.chunks.iter().enumerate() {
             let (Ok(end) | Err(end)) = match self.chunks.get(index + 1) {
-                Some(next) => search(new, &next[..self.width]),
-                None => Ok(new.len()),
+                Some(next) => search(records, &next[..self.width]),
+                None => Ok(records.len()),
             };
             if end == 0 {
-                union.chunks.push(chunk.clone());
+                edited.chunks.push(chunk.clone());
             } else {
-                union.append(&self.merge(chunk, &new[..end]));
+                edited.append(&edit(chunk, &records[..end]));
             }
-            new = &new[end..];
+            records = &records[end..];
         }
+        edited
+    }
 
-        if !new.is_empty() {
-            union.append(new);
+    fn subtract(&self, mut old: &[u8], removed: &[u8]) -> Vec<u8> {
+        let mut rest = Vec::with_capacity(old.len());
+        for record in removed.chunks_exact(self.width) {
+            if let Ok(offset) = search(old, record) {
+                rest.extend_from_slice(&old[..offset]);
+                old = &old[offset + self.width..];
+            }
         }
-        union
+        rest.extend_from_slice(old);
+        rest
     }
 
     fn merge(&self, mut old: &[u8], new: &[u8]) -> Vec<u8> {
@@ -82,8 +105,11 @@ impl Records {
         merged
     }
 
-    /// Appends at least one record, in chunks of about equal size.
+    /// Appends records, in chunks of about equal size.
     fn append(&mut self, records: &[u8]) {
+        if records.is_empty() {
+            return;
+        }
         let count = records.len() / self.width;
         let chunk_count = count.div_ceil(PackingLimits::current().chunk);
         let chunks = records.chunks(count.div_ceil(chunk_count) * self.width);

@@ -111,8 +111,11 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// Begins a rewrite, and selects the work of its preparation. No merge may be in progress.
     ///
+    /// Reads the log from `cut` to `end`, which must follow this replica's last record. In a shared
+    /// log, an earlier `end` saves reading what the rewrites of other replicas have just appended.
+    ///
     /// A catch-up that began before the cut has to compare the trees again, but keeps its states.
-    pub fn begin_rewrite(&mut self, cut: Position) -> Result<Rewrite> {
+    pub fn begin_rewrite(&mut self, cut: Position, end: Position) -> Result<Rewrite> {
         debug_assert!(!self.is_merging());
         let mut rewrite = self.resume_rewrite(cut, Some(Key::default()));
 
@@ -132,7 +135,7 @@ impl<S: Storage + ?Sized> Replica<S> {
 
         // Earlier versions replay a merge whose state is gone by skipping it, which can keep
         // removed entries. For them, such a pattern needs a snapshot even if it does not exist.
-        for record in self.records(cut, self.storage.log_end()) {
+        for record in self.records(cut, end) {
             if let Some(Record::CatchUp(catch_up)) = record?.as_deref() {
                 for (key, theirs) in &catch_up.patterns {
                     if matches!(theirs, Theirs::Fetched(at) if *at < cut) && !self.has(key) {

@@ -26,7 +26,7 @@ impl<S: Storage> Replica<S> {
         while cut < until {
             (_, cut) = self.read_record(cut)?;
         }
-        let mut rewrite = self.begin_rewrite(cut)?;
+        let mut rewrite = self.begin_rewrite(cut, self.storage.log_end())?;
         self.truncate_during(&mut rewrite, cut)
     }
 
@@ -49,7 +49,8 @@ impl<S: Storage> Replica<S> {
     pub fn cut_log(&mut self) -> Result<Rewrite> {
         self.merge_all()?;
         self.storage.start_file()?;
-        self.begin_rewrite(self.storage.log_end())
+        let end = self.storage.log_end();
+        self.begin_rewrite(end, end)
     }
 
     /// Runs one step of a rewrite from [`Replica::cut_log`], and returns whether work remains. The

@@ -192,7 +192,7 @@ fn report_missing(
 /// been loaded under another name, so it falls back to the default space of `other`.
 fn pair_spaces(dump: &Store, other: &Store, cli: &Cli) -> Result<Vec<Pair>> {
     let replicated = shared_spaces(dump)?;
-    let existing = other.spaces()?;
+    let existing = BTreeSet::from_iter(other.spaces()?);
     let mut pairs = Vec::new();
     for name in dump.spaces()? {
         let theirs = if existing.contains(&name) {

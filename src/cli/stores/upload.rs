@@ -2,6 +2,7 @@
 //!
 //! Messages name the kind of a secret and where it is, and never repeat it.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io::Read;
 
@@ -43,8 +44,8 @@ pub fn check_dumps(space: &Space, dumps: &Dumps<'_>, is_restore: bool) -> Result
         None => Ok(()),
     };
 
-    let existing = space.store().spaces()?;
-    for (_, to, _) in dumps.spaces().filter(|(_, to, _)| !existing.contains(to)) {
+    let existing = BTreeSet::from_iter(space.store().spaces()?);
+    for (_, to, _) in dumps.spaces().filter(|(_, to, _)| !existing.contains(*to)) {
         refuse("the name of a space", Content::Text(to.as_str()))?;
     }
     dumps.visit_new(is_restore, |line| {

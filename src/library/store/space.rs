@@ -77,16 +77,12 @@ impl Store {
     /// Like [`Store::space`], but fails if the space does not exist.
     pub fn existing_space(&self, name: impl AsRef<str>) -> Result<Space> {
         let name = SpaceName::new(name.as_ref())?;
-        // Listing all spaces is the slower way to find one.
-        let is_present = matches!(self.local(), Some(local) if local.writer.space(&name).is_some());
-        if name.is_hidden() || !is_present {
-            let existing = self.spaces()?;
-            if !existing.contains(&name) {
-                self.check_not_dropping(&name)?;
-                return Err(Error::no_space(&name, &existing));
-            }
+        if name.is_hidden() {
+            self.check_not_dropping(&name)?;
+            return Err(Error::no_space(&name, &self.spaces()?));
         }
 
+        self.check_exists(&name)?;
         Ok(self.handle_of(name))
     }
 }
@@ -330,7 +326,12 @@ impl Space {
     pub(crate) fn exists(&self) -> Result<bool> {
         match self.store.local() {
             Some(local) => Ok(local.writer.space(&self.name).is_some()),
-            None => Ok(self.store.spaces()?.contains(&self.name)),
+            None => match self.store.check_exists(&self.name) {
+                Err(error) if error.kind() == ErrorKind::NotFound || error.is_about_a_drop() => {
+                    Ok(false)
+                }
+                result => result.map(|()| true),
+            },
         }
     }
 

@@ -148,8 +148,14 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
             found.dedup();
             Reply::Continuations(found)
         }
-        // Such a lock holder cannot drop spaces.
-        Call::Generation(_) => Reply::Generation(0),
+        // Such a lock holder cannot drop spaces, and does not list the hidden ones.
+        Call::Generation(space) => {
+            let spaces = holder.call(&Call::spaces())?;
+            if !space.is_hidden() && !spaces.contains(space) {
+                return Err(Error::no_space(space, &spaces));
+            }
+            Reply::Generation(0)
+        }
         // Such a lock holder records nothing to wait for.
         Call::AwaitsTombstones(_) => Reply::AwaitsTombstones(false),
         // Such a lock holder has no data that needs a later dump format.

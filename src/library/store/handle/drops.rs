@@ -5,13 +5,21 @@ use consilience_crdt::model::SpaceName;
 
 use super::Store;
 use crate::process::Call;
-use crate::writer::Result;
+use crate::writer::{ErrorReason, Result};
 
 impl Store {
     /// Returns a number that changes when the space is dropped and added again. Fails if the space
     /// is missing, dropped or being dropped.
     pub(crate) fn generation(&self, space: &SpaceName) -> Result<u32> {
         self.call(&Call::generation(space.clone()))
+    }
+
+    /// Fails if the space is missing or was dropped. A space that is being dropped passes.
+    pub(crate) fn check_exists(&self, space: &SpaceName) -> Result<()> {
+        match self.generation(space) {
+            Err(error) if error.reason() == Some(ErrorReason::SpaceDropping) => Ok(()),
+            result => result.map(drop),
+        }
     }
 
     /// Fails if the space was dropped or is being dropped. A missing space passes.

@@ -1,5 +1,6 @@
 //! Compares an input with the store, so that an application can check or show a load beforehand.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use consilience_crdt::model::{EpisodeId, Pattern, PatternId};
@@ -63,7 +64,7 @@ impl Dumps<'_> {
     /// that were erased since. Returns the number of patterns that a restore would create.
     pub fn compare(&self, visit: &mut dyn FnMut(&Space, Pattern, Pattern)) -> Result<usize> {
         let mut missing = 0;
-        let existing = self.store.spaces()?;
+        let existing = BTreeSet::from_iter(self.store.spaces()?);
         for Unit { dump, tombstones } in &self.units {
             let name = &dump.loaded.space;
             if name.is_internal() || !existing.contains(name) {

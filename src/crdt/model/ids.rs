@@ -4,7 +4,9 @@
 //! memory is valid.
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Bound::{Included, Unbounded};
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -397,6 +399,19 @@ impl SpaceName {
     pub fn feed_target(&self) -> Option<&str> {
         // The name of an engine contains no slash, but the name of a space may.
         Some(self.0.strip_prefix(FEED)?.rsplit_once('/')?.0)
+    }
+
+    /// Returns the names in `spaces` that hold the records of this space's feeds. Visits only the
+    /// names that have the same prefix.
+    pub fn feeds_in<'a, V>(
+        &'a self,
+        spaces: &'a BTreeMap<Self, V>,
+    ) -> impl Iterator<Item = &'a Self> {
+        let prefix = format!("{FEED}{self}/");
+        let rest = spaces.range::<str, _>((Included(prefix.as_str()), Unbounded));
+        rest.map(|(name, _)| name)
+            .take_while(move |name| name.0.starts_with(&prefix))
+            .filter(|name| name.feed_target() == Some(self.as_str()))
     }
 
     pub fn is_membership_space(&self) -> bool {

@@ -530,7 +530,7 @@ impl Disk {
         Ok(number)
     }
 
-    /// Call this after spaces were loaded or removed.
+    /// Call this after the spaces were loaded.
     fn index_names(&mut self) {
         let spaces = self.spaces.iter().rev();
         self.numbers = spaces
@@ -577,14 +577,12 @@ impl Disk {
         self.is_end_marked = false;
 
         let mut record = Drops::default();
-        for (number, space) in &self.spaces {
-            if space.name == *name || dropped.companions.contains(&space.name) {
-                record.retire(*number, space.name.clone(), self.log.end());
+        for name in dropped.companions.iter().chain([name]) {
+            if let Some(number) = self.numbers.remove(name) {
+                self.spaces.remove(&number);
+                record.retire(number, name.clone(), self.log.end());
             }
         }
-        self.spaces
-            .retain(|number, _| !record.retired.contains_key(number));
-        self.index_names();
         let numbers = record.retired.keys().copied().collect();
         record.dropped.insert(name.clone(), dropped);
         record.append_to(&mut self.log)?;
@@ -945,6 +943,11 @@ impl Disk {
 
         position == self.log.end()
             && Binding::check(index, self.log.files()).is_ok_and(|binding| binding.matches())
+    }
+
+    /// Whether a space with this name exists.
+    pub fn has_space(&self, name: &SpaceName) -> bool {
+        self.numbers.contains_key(name)
     }
 
     /// The numbers and names of all spaces.

@@ -18,7 +18,7 @@ use consilience_crdt::model::SpaceName;
 
 use super::error::{Error, ErrorKind, ErrorReason, Result};
 use super::handle::Writer;
-use super::restrictions::{SpaceSet, SpaceVersions};
+use super::restrictions::SpaceVersions;
 use super::thread::job::{GROUP_COMMIT, OWN_COMMIT, self_committing};
 use super::thread::{WriterThread, is_blank};
 use crate::storage::{DroppedSpace, lock};
@@ -144,35 +144,40 @@ impl WriterThread {
         self.replicas.contains_key(name) && self.check_not_fenced(name).is_ok()
     }
 
-    /// Publishes the names of the dropped spaces, and withdraws their views from readers.
-    pub fn publish_drops(&self) {
+    /// Publishes the names of all dropped spaces, and withdraws their views from readers.
+    pub fn publish_all_drops(&self) {
+        let mut names: BTreeSet<_> = lock(&self.disk).dropped_spaces().keys().cloned().collect();
+        names.extend(lock(&self.shared.spaces).keys().cloned());
+        names.extend(lock(&self.shared.restrictions).dropped.names.clone());
+        self.publish_drops(&Vec::from_iter(names));
+    }
+
+    /// Like [`WriterThread::publish_all_drops`], for only these spaces and companions.
+    fn publish_drops(&self, names: &[SpaceName]) {
         let disk = lock(&self.disk);
-        let live: BTreeSet<&SpaceName> = disk.spaces().map(|(_, name)| name).collect();
         let mut views = lock(&self.shared.spaces);
         let dropped = &mut lock(&self.shared.restrictions).dropped;
 
-        let mut changed = Vec::new();
-        for name in disk.dropped_spaces().keys() {
-            if dropped.insert(name) {
-                changed.push(name.clone());
+        let mut changed = BTreeSet::new();
+        for name in names {
+            let has_changed = if disk.has_space(name) {
+                dropped.names.contains(name) && dropped.remove(name)
+            } else {
+                disk.dropped_spaces().contains_key(name) && dropped.insert(name)
+            };
+            changed.extend(has_changed.then_some(name));
+        }
+        // A companion counts as dropped only once its owner does.
+        for name in names {
+            let is_dropped = !disk.has_space(name) && dropped.owner_of(name).is_some();
+            if is_dropped && views.remove(name).is_some() {
+                changed.insert(name);
             }
         }
-        for &name in &live {
-            if dropped.names.contains(name) && dropped.remove(name) {
-                changed.push(name.clone());
-            }
-        }
-        views.retain(|name, _| {
-            let is_kept = live.contains(name) || dropped.owner_of(name).is_none();
-            changed.extend((!is_kept).then(|| name.clone()));
-            is_kept
-        });
 
-        for name in &changed {
+        for name in changed {
             self.shared.note_change(name, views.get(name));
-        }
-        if !changed.is_empty() {
-            self.shared.watchers.wake_all();
+            self.shared.watchers.wake(name);
         }
     }
 
@@ -257,7 +262,7 @@ impl WriterThread {
 
         // Withdraw the views before deleting the rows. A reader that still finds the view after its
         // read has then seen no deletion.
-        self.publish_drops();
+        self.publish_drops(&names);
         self.discard_caches(&names);
         debug_assert_eq!(
             lock(&self.disk).log().unsynced(),
@@ -288,16 +293,15 @@ impl WriterThread {
             }
             Ok(writer.replica(space)?.expect_own(&dropped.own_events)?)
         })?;
-        self.publish_drops();
+        self.publish_drops(std::slice::from_ref(space));
         Ok(())
     }
 
     /// The existing companions of a space.
     fn companions(&self, space: &SpaceName) -> Vec<SpaceName> {
-        let mut owner = SpaceSet::default();
-        owner.insert(space);
-        let is_companion = |name: &&SpaceName| *name != space && owner.owner_of(name).is_some();
-        self.replicas.keys().filter(is_companion).cloned().collect()
+        let tombstones = Some(space_of(space)).filter(|name| self.replicas.contains_key(name));
+        let feeds = space.feeds_in(&self.replicas).cloned();
+        tombstones.into_iter().chain(feeds).collect()
     }
 
     fn discard_caches(&self, names: &[SpaceName]) {

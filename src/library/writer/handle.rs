@@ -194,6 +194,12 @@ impl Writer {
         lock(&self.shared.spaces).keys().cloned().collect()
     }
 
+    /// Returns the spaces that hold the records of the feeds of `space`.
+    pub fn feeds_of(&self, space: &SpaceName) -> Vec<SpaceName> {
+        let views = lock(&self.shared.spaces);
+        space.feeds_in(&views).cloned().collect()
+    }
+
     /// Returns the committed state of a space, or `None` if it does not exist.
     pub fn space(&self, name: &SpaceName) -> Option<View> {
         lock(&self.shared.spaces).get(name).cloned()

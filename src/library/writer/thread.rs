@@ -337,7 +337,7 @@ impl WriterThread {
             self.compaction.forget_cursor();
         }
         self.publish();
-        self.publish_drops();
+        self.publish_all_drops();
         Ok(())
     }
 

@@ -162,9 +162,7 @@ fn undo(writer: &Writer, space: &SpaceName, actors: &BTreeSet<Actor>) -> Result<
         undone += writer.undo_actors(space.clone(), ids.to_vec(), actors.clone())?;
     }
 
-    let mut feeds = writer.spaces();
-    feeds.retain(|feed| feed.feed_target() == Some(space.as_str()));
-    for feed in feeds {
+    for feed in writer.feeds_of(space) {
         for ids in writer.all_ids(&feed)?.chunks(REMOVAL_BATCH) {
             let removals = ids.iter().map(|id| (Change::Remove(id.clone()), 0));
             writer.write(&feed, removals.collect::<Vec<_>>())?;

@@ -162,7 +162,7 @@ impl WriterThread {
         }
 
         writer.publish_spaces()?;
-        writer.publish_drops();
+        writer.publish_all_drops();
         Ok(writer)
     }
 

@@ -24,6 +24,7 @@
 mod list;
 mod request;
 mod review;
+mod standings;
 mod stored;
 #[cfg(test)]
 mod tests;

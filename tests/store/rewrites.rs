@@ -117,6 +117,61 @@ fn an_erasure_keeps_the_caches_and_cursors_of_other_spaces() {
 }
 
 #[test]
+fn concurrent_erasures_leave_nothing_of_any_tenant() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::open(directory.path()).unwrap();
+    let secret = |tenant| format!("marigold-{tenant}");
+    for tenant in 0..8 {
+        let space = store.space(format!("tenant-{tenant}")).unwrap();
+        let fact = Observation::new("fact").text(secret(tenant));
+        space.observe(fact).unwrap();
+    }
+
+    // A call may return after the rewrite of another one, but not before its own text is gone.
+    thread::scope(|scope| {
+        for tenant in 1..8 {
+            let (store, directory) = (&store, directory.path());
+            scope.spawn(move || {
+                let name = format!("tenant-{tenant}");
+                let nodes = store.maintenance().erase_space(name, Duration::ZERO);
+                assert!(nodes.unwrap()[0].is_done);
+                assert!(!contains(directory, &secret(tenant)));
+            });
+        }
+    });
+    assert!(contains(directory.path(), &secret(0)));
+}
+
+#[test]
+#[cfg(feature = "net")]
+fn only_a_node_that_has_had_a_space_cleans_up_for_its_erasure() {
+    let directories = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let [owner, former, stranger] = directories
+        .each_ref()
+        .map(|path| Store::open(path).unwrap());
+    let space = owner.space("ada").unwrap();
+    space
+        .observe(Observation::new("p").text("marigold"))
+        .unwrap();
+    support::pull(&former.space("ada").unwrap(), &space);
+    former.cluster().force_drop_space("ada").unwrap();
+    stranger.space("bob").unwrap().observe(note(0, 0)).unwrap();
+    space.erase(["p"], Duration::ZERO).unwrap();
+
+    // A cleanup replaces the index by a copy.
+    let marker = directories[2].path().join("index/marker");
+    fs::write(&marker, "").unwrap();
+    assert!(contains(directories[1].path(), "marigold"));
+    for store in [&former, &stranger] {
+        store.add_erasures(owner.erasures().unwrap()).unwrap();
+        consilience::testing::finish_erasures(store).unwrap();
+        assert!(!store.erase_due().unwrap());
+    }
+    assert!(!contains(directories[1].path(), "marigold"));
+    assert!(marker.exists());
+}
+
+#[test]
 fn a_check_of_the_index_reports_nothing_under_steady_writes() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(directory.path()).unwrap();

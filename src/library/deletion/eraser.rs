@@ -1,17 +1,18 @@
 //! Carries out the erasure requests of a store: see `erasure.rs`.
 //!
-//! A thread reviews the requests after commits, and once more when the store closes. So it does not
-//! matter how, or in which order, a request and its removals arrive.
+//! A thread reviews the requests after each commit that may have made one due, and once more when
+//! the store closes. So it does not matter how, or in which order, a request and its removals
+//! arrive. Requests that arrive during a cleanup share the next one.
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use super::retractor::Retractor;
 use crate::erasure::{self, Cleanup, Erasure, Review};
 use crate::platform::environment;
 use crate::search::Search;
-use crate::writer::{Result, Writer, lock};
+use crate::writer::{JournalCursor, Result, Writer, lock};
 
 /// After a cleanup, a node backs off for this multiple of the time it took. Cleanups are expensive,
 /// and any member can request one.
@@ -22,6 +23,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// the number of requests.
 const REVIEW_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const REVIEW_INTERVAL_MAX: Duration = Duration::from_secs(2);
+/// After this long, any commit leads to a review, because requests also expire.
+const REVIEW_LIFETIME: Duration = Duration::from_secs(60);
 
 /// A handle to the thread. Dropping it waits for the last review.
 pub struct Eraser {
@@ -38,7 +41,16 @@ struct Files {
     search: Arc<Search>,
     retractor: Arc<Retractor>,
     /// Held from the start of a review until its cleanup is recorded.
-    cleaning: Mutex<()>,
+    cleaning: Mutex<LastReview>,
+}
+
+/// Tells the thread whether commits call for another review.
+#[derive(Default)]
+struct LastReview {
+    /// The review, and when it began. `None` before the first one, and after a failure.
+    review: Option<(Review, SystemTime)>,
+    /// The review has seen the changes before this position.
+    cursor: JournalCursor,
 }
 
 #[derive(Default)]
@@ -97,11 +109,12 @@ impl Eraser {
     /// the request and its acknowledgement to connected nodes.
     pub fn erase(&self, erasure: Erasure, share: impl Fn() -> Result<()>) -> Result<()> {
         let mut writer = &self.files.writer;
-        let _cleaning = lock(&self.files.cleaning);
         erasure::add(&mut writer, &[erasure])?;
 
         // Publish first, so that other nodes can start erasing now.
         let shared = share();
+        // A cleanup that is ahead of this call may complete the request.
+        let _cleaning = lock(&self.files.cleaning);
         self.files.carry_out(&Review::of_stored(&mut writer)?)?;
         shared.and_then(|()| share())
     }
@@ -152,14 +165,17 @@ impl Drop for Eraser {
 impl Files {
     /// The caller must hold `cleaning`.
     fn carry_out(&self, review: &Review) -> Result<()> {
+        // A node that has never had the spaces has nothing to clean up.
+        let is_affected =
+            review.is_due() && self.writer.may_have_data_of(review.erased_spaces())?;
+
         // The requests that are due concern other data, so they need not wait for a retraction.
-        if review.is_due()
-            && let Err(error) = self.retractor.before_rewrite()
-        {
+        if is_affected && let Err(error) = self.retractor.before_rewrite() {
             tracing::warn!(%error, "the rewritten log may keep deleted episodes");
         }
         review.carry_out(&mut &self.writer, |writer, cleanup| {
             match cleanup {
+                Cleanup::PurgeDerived if !is_affected => return Ok(()),
                 Cleanup::PurgeDerived => writer.purge_derived_files(review.erased_spaces())?,
                 Cleanup::RewriteLog => writer.compact_for_erasure(review.erased_spaces())?,
             }
@@ -175,11 +191,25 @@ impl Files {
             return (REVIEW_INTERVAL_MIN, Ok(()));
         }
 
-        let _cleaning = lock(&self.cleaning);
+        let mut last = lock(&self.cleaning);
         let start = Instant::now();
+        let changed = self.writer.changed_spaces(&mut last.cursor);
+        if let Some((review, began)) = &last.review
+            && matches!(environment::now().duration_since(*began), Ok(age) if age < REVIEW_LIFETIME)
+            && review.is_outdated(&mut &self.writer, changed) == Ok(false)
+        {
+            return (REVIEW_INTERVAL_MIN, Ok(()));
+        }
+
+        last.review = None;
+        let began = environment::now();
         let review = Review::of_stored(&mut &self.writer);
         let was_due = review.as_ref().is_ok_and(Review::is_due);
-        let result = review.and_then(|review| self.carry_out(&review));
+        let result = review.and_then(|review| {
+            self.carry_out(&review)?;
+            last.review = Some((review, began));
+            Ok(())
+        });
 
         let mut pause = backoff(start, &result);
         if !was_due && result.is_ok() {

@@ -19,12 +19,11 @@ use std::sync::Arc;
 
 use consilience_crdt::model::codec::{digest, encode};
 use consilience_crdt::model::{Change, Digest, Key, PatternId, SpaceName};
-use consilience_crdt::replica;
 use consilience_crdt::replica::{ALL_PATTERNS, AnyReplica, Position, Rule};
-use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use super::request::{Erasure, ErasureIo, RETENTION_SECS, WHOLE_SPACE};
+use super::standings::{Requests, Standings};
 use super::stored::{Episodes, Held, cite, read_held, space, values, write};
 use super::whole;
 
@@ -58,10 +57,14 @@ pub struct Progress {
 }
 
 /// The state of all requests of a store at one time.
+#[derive(Default)]
 pub struct Review {
     requests: Vec<Reviewed>,
     /// Whether the requests are in the local space.
     is_stored: bool,
+    /// What the stamps were computed from.
+    index: Arc<Requests>,
+    standings: BTreeMap<SpaceName, Standings>,
 }
 
 struct Reviewed {
@@ -116,11 +119,42 @@ impl Reviewed {
 impl Review {
     /// Reviews the requests that the store holds. Reads all of them, but not the log.
     pub fn of_stored<I: ErasureIo>(io: &mut I) -> Result<Self, I::Error> {
-        let held = read_held(io)?.into_values().collect();
+        let held: Vec<Held> = read_held(io)?.into_values().collect();
+        if held.is_empty() {
+            return Ok(Self::default());
+        }
+
+        let erasures = held.iter().map(|held| held.erasure.clone());
+        let index = Arc::new(Requests::new(erasures.collect()));
+        let mut spaces = io.spaces();
+        spaces.retain(|space| index.concern(space));
+        let standings = index.read_standings(io, spaces)?;
         Ok(Self {
-            requests: review(io, held)?,
+            requests: stamp(io, held, &standings)?,
             is_stored: true,
+            index,
+            standings,
         })
+    }
+
+    /// Whether a new review could find other stamps or requests, given all the spaces that have
+    /// `changed` since this one began. Reads only those of them that a request concerns.
+    pub fn is_outdated<I: ErasureIo>(
+        &self,
+        io: &mut I,
+        mut changed: Vec<SpaceName>,
+    ) -> Result<bool, I::Error> {
+        if changed.contains(&space()) {
+            return Ok(true);
+        }
+
+        changed.retain(|space| self.index.concern(space));
+        let current = self.index.read_standings(io, changed.clone())?;
+        // A space that has changed and does not exist was dropped.
+        Ok(changed.iter().any(|space| match current.get(space) {
+            Some(standings) => self.standings.get(space) != Some(standings),
+            None => true,
+        }))
     }
 
     /// Makes one request due without storing it, for patterns that no other node can have.
@@ -134,7 +168,7 @@ impl Review {
         };
         Self {
             requests: vec![request],
-            is_stored: false,
+            ..Self::default()
         }
     }
 
@@ -147,7 +181,7 @@ impl Review {
     pub fn erased_spaces(&self) -> impl Fn(&SpaceName) -> bool + use<> {
         let due = self.requests.iter().filter(|request| request.is_due());
         let due: Vec<_> = due.map(|request| request.held.erasure.clone()).collect();
-        move |space| !Erasure::keys_in(&due, space).is_empty()
+        move |space| due.iter().any(|erasure| erasure.may_affect(space))
     }
 
     /// Whether a request is waiting for its events to arrive.
@@ -229,45 +263,24 @@ impl Review {
 }
 
 /// Computes the current stamp of each request.
-fn review<I: ErasureIo>(io: &mut I, held: Vec<Held>) -> Result<Vec<Reviewed>, I::Error> {
-    if held.is_empty() {
-        return Ok(Vec::new());
-    }
-
-    let erasures: Arc<[Erasure]> = held.iter().map(|held| held.erasure.clone()).collect();
+fn stamp<I: ErasureIo>(
+    io: &mut I,
+    held: Vec<Held>,
+    standings: &BTreeMap<SpaceName, Standings>,
+) -> Result<Vec<Reviewed>, I::Error> {
     // A request for a whole space is due again if an earlier version has completed it.
-    let seed = |erasure: &Erasure| {
-        if erasure.is_whole() {
+    let seed = |held: &Held| {
+        if held.erasure.is_whole() {
             WHOLE_SPACE
         } else {
             Digest::default()
         }
     };
-    let mut stamps: Vec<_> = erasures.iter().map(seed).map(Some).collect();
-    let mut concerned = BTreeMap::new();
-    for space in io.spaces() {
-        let name = Erasure::space_digest(&space);
-        let requests: Vec<_> = erasures
-            .iter()
-            .positions(|erasure| erasure.concerns(name))
-            .collect();
-        if !requests.is_empty() && (!space.is_local() || space.is_of_removed()) {
-            concerned.insert(space, (name, requests));
-        }
-    }
-
-    let spaces = concerned.keys().cloned().collect();
-    let read = move |space: &SpaceName, replica: &AnyReplica| {
-        let (name, requests) = &concerned[space];
-        let standing = |&at: &usize| Ok((at, *name, standing(replica, *name, &erasures[at])?));
-        requests
-            .iter()
-            .map(standing)
-            .collect::<replica::Result<Vec<_>>>()
-    };
-    for standings in io.read_each(spaces, read)? {
-        for (at, name, standing) in standings {
-            let parts = stamps[at].zip(standing);
+    let mut stamps: Vec<_> = held.iter().map(seed).map(Some).collect();
+    for (space, standings) in standings {
+        let name = Erasure::space_digest(space);
+        for (&at, standing) in standings {
+            let parts = stamps[at].zip(standing.as_ref());
             stamps[at] = parts.map(|(stamp, standing)| digest(&encode(&(stamp, name, standing))));
         }
     }
@@ -310,51 +323,4 @@ fn find_traces<I: ErasureIo>(io: &mut I, requests: &[Erasure]) -> Result<BTreeSe
     // This comes last, because a space can be dropped during its scan.
     found.extend(io.find_in_dropped_spaces(requests)?);
     Ok(found)
-}
-
-/// The contribution of one replica to the stamp of a request.
-#[derive(Serialize)]
-struct Standing {
-    generation: u32,
-    forks: usize,
-    /// The number of applied events that have, or had before a fork, a dot of the request.
-    events: usize,
-    is_damaged: bool,
-    /// The damaged patterns, if the request is for all. Omitting an empty list keeps the stamps of
-    /// earlier versions valid.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    lost: Vec<Key>,
-}
-
-/// Returns `None` if `replica`, of the space with the digest `name`, is missing a removal.
-fn standing(
-    replica: &AnyReplica,
-    name: Digest,
-    erasure: &Erasure,
-) -> replica::Result<Option<Standing>> {
-    // Without events, only the absence of the patterns shows that they were removed.
-    let has_patterns = || replica.is_merging() || erasure.keys.iter().any(|key| replica.has(key));
-    if erasure.events.is_empty() && has_patterns() {
-        return Ok(None);
-    }
-
-    let mut events = 0;
-    for (_, dot) in erasure.events.iter().filter(|(space, _)| *space == name) {
-        match replica.count_events_with(dot)? {
-            0 => return Ok(None),
-            count => events += count,
-        }
-    }
-
-    let mut lost = Vec::new();
-    if erasure.keys.contains(&ALL_PATTERNS) {
-        lost.extend(replica.lost().keys());
-    }
-    Ok(Some(Standing {
-        generation: replica.storage().generation(),
-        forks: replica.forks().len(),
-        events,
-        is_damaged: erasure.keys.iter().any(|key| replica.may_have_lost(key)),
-        lost,
-    }))
 }

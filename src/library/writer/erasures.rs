@@ -33,6 +33,23 @@ impl Erasure {
     }
 }
 
+impl Writer {
+    /// Whether any file may hold data of a selected space, because the store has such a space or
+    /// has dropped one. A damaged record may belong to any space.
+    pub fn may_have_data_of(&self, is_selected: impl Fn(&SpaceName) -> bool) -> Result<bool> {
+        // One job lists both, so that a space cannot be dropped or added in between.
+        let names: Vec<SpaceName> = self.inspect_store(|writer| {
+            writer.check_open()?;
+            let disk = lock(&writer.disk);
+            let live = disk.spaces().map(|(_, name)| name);
+            let dropped = disk.dropped_spaces().iter();
+            let dropped = dropped.flat_map(|(name, drop)| drop.companions.iter().chain([name]));
+            Ok(live.chain(dropped).cloned().collect())
+        })?;
+        Ok(names.iter().any(is_selected) || self.damaged_records()? > 0)
+    }
+}
+
 fn now() -> u64 {
     milliseconds(environment::now()) / 1000
 }

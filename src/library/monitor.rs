@@ -499,6 +499,7 @@ impl State {
                 "placement": placement.map(|placement| placement.state.to_string()),
                 "replicas": placement.map(|placement| placement.replicas),
                 "unreachable_replicas": placement.map(|placement| placement.unreachable),
+                "unknown_replicas": placement.map(|placement| placement.unknown),
             })
         };
 

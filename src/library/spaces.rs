@@ -5,4 +5,4 @@ mod limits;
 mod policy;
 
 pub use limits::{NAMED_SPACES_MAX, SPACES_MAX, STORED_SPACES_MAX, list_spaces};
-pub use policy::{Channel, SavedSpaces, ServerLimits, Withheld};
+pub use policy::{Channel, SavedSpaces, ServerLimits, SortedNames, SortedSpaces, Withheld};

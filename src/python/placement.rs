@@ -16,6 +16,9 @@ pub struct Placement {
     replicas: usize,
     /// The number of unreachable nodes that are known to replicate the space.
     unreachable_replicas: usize,
+    /// The number of other nodes that may replicate the space, and are in neither count. They are
+    /// not connected to this node, and have too many spaces to announce them all.
+    unknown_replicas: usize,
 }
 
 impl From<SpacePlacement> for Placement {
@@ -25,6 +28,7 @@ impl From<SpacePlacement> for Placement {
             state: placement.state.to_string(),
             replicas: placement.replicas,
             unreachable_replicas: placement.unreachable,
+            unknown_replicas: placement.unknown,
         }
     }
 }

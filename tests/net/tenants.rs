@@ -197,6 +197,34 @@ fn waiting_covers_the_spaces_that_a_peer_selects_but_cannot_announce() {
 
 #[test]
 #[ignore = "slow"]
+fn the_replicas_of_a_lost_node_are_counted_as_unreachable_or_unknown() {
+    const TENANTS: usize = 2_200;
+    let placed = |tenants: usize| {
+        new(Config {
+            spaces: Some((0..tenants).map(name).collect()),
+            ..config()
+        })
+    };
+    let [a, b] = [placed(TENANTS + 1), placed(TENANTS)];
+    b.join(&a);
+    a.cluster().wait(LIMIT).unwrap();
+    drop(b);
+
+    until("the announced replicas are unreachable", || {
+        let placements = a.cluster().placement().unwrap();
+        placements
+            .iter()
+            .filter(|entry| entry.unreachable == 1)
+            .count()
+            >= 2_048
+    });
+    for entry in &a.cluster().placement().unwrap()[..TENANTS] {
+        assert_eq!((entry.replicas, entry.unreachable + entry.unknown), (1, 1));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn removals_reach_every_node_although_their_spaces_are_empty() {
     const TENANTS: usize = 1200;
     const REMOVED: usize = TENANTS - 1024;

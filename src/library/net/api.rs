@@ -15,7 +15,7 @@ use super::settings::{Settings, parse_addresses, parse_peer_address, parse_peer_
 use super::transport::DEFAULT_PORT;
 use crate::keys::{KeyFileUse, Keyring};
 use crate::process::{Capability, Joined, NetworkCall, PreparedNetwork};
-use crate::spaces::{SavedSpaces, ServerLimits};
+use crate::spaces::{SavedSpaces, ServerLimits, SortedNames, SortedSpaces};
 use crate::store::{Cluster, NodeSpaces, SpacePolicy, Ticket};
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
@@ -178,9 +178,9 @@ impl Cluster<'_> {
             || self.store.is_attached() && self.placement().is_err_and(|error| is_too_old(&error));
         let node = match self.space_filter() {
             Ok(spaces) if !self.can_choose_spaces()? && ignores_saved() => {
-                NodeSpaces::Older(spaces)
+                NodeSpaces::Older(spaces.map(SortedNames::new))
             }
-            Ok(Some(spaces)) => NodeSpaces::Only(spaces),
+            Ok(Some(spaces)) => NodeSpaces::Only(SortedNames::new(spaces)),
             Ok(None) => NodeSpaces::Saved,
             Err(error) if error.kind() == ErrorKind::NotConnected => NodeSpaces::Saved,
             Err(error) if is_too_old(&error) => NodeSpaces::Unknown(error),
@@ -188,7 +188,7 @@ impl Cluster<'_> {
         };
         Ok(SpacePolicy {
             store: self.store.clone(),
-            saved: self.saved_spaces()?,
+            saved: SortedSpaces::new(self.saved_spaces()?),
             node,
             requested: None,
         })

@@ -59,6 +59,64 @@ impl<T: Default> Default for WithPolicy<T> {
     }
 }
 
+/// Both JSON files, as they were last read or written. They list every placed space, so an
+/// operation parses them only once.
+struct Contents {
+    peers: Result<WithPolicy<Marked<Saved>>>,
+    spaces: Result<WithPolicy<SavedSpaces>>,
+}
+
+impl Contents {
+    fn saved(&self) -> Result<Saved> {
+        Ok(Saved {
+            spaces: self.spaces()?,
+            ..self.peers()?
+        })
+    }
+
+    fn peers(&self) -> Result<Saved> {
+        let file = self.peers.as_ref().map_err(Error::clone)?;
+        let mut saved = file.content.saved.clone();
+        if let (Some(own), Some(other)) = (&file.policy, policy_in(&self.spaces))
+            && other.revision > own.revision
+        {
+            saved.admission = other.admission;
+        }
+        Ok(saved)
+    }
+
+    fn spaces(&self) -> Result<SavedSpaces> {
+        let file = self.spaces.as_ref().map_err(Error::clone)?;
+        let mut spaces = file.content.clone();
+        match (&file.policy, policy_in(&self.peers)) {
+            (Some(own), Some(other)) if other.revision > own.revision => {
+                spaces.clone_from(&other.spaces);
+            }
+            // An earlier version cannot resume a space without writing both files.
+            (None, Some(other)) => spaces.paused.extend(other.spaces.paused.iter().cloned()),
+            _ => {}
+        }
+        Ok(spaces)
+    }
+
+    /// Returns the policy with these values, under a new revision if they have changed.
+    fn policy(&self, admission: Admission, spaces: SavedSpaces) -> Policy {
+        let copies = [policy_in(&self.peers), policy_in(&self.spaces)];
+        let newest = copies
+            .into_iter()
+            .flatten()
+            .max_by_key(|copy| copy.revision);
+        let default = Policy::default();
+        let newest = newest.unwrap_or(&default);
+        let has_changed = newest.admission != admission || newest.spaces != spaces;
+        Policy {
+            revision: newest.revision.saturating_add(has_changed.into()),
+            admission,
+            spaces,
+        }
+    }
+}
+
 /// Reads and writes the network files. An in-memory store has no directory, and keeps them in this
 /// value and its clones.
 #[derive(Clone)]
@@ -106,35 +164,22 @@ impl Files {
 
     /// Reads the saved state, or returns the default if there is none.
     pub fn saved(&self) -> Result<Saved> {
-        Ok(Saved {
-            spaces: self.read_spaces()?,
-            ..self.read_peers()?
-        })
+        self.contents().saved()
     }
 
     fn read_peers(&self) -> Result<Saved> {
-        let WithPolicy { content, policy } = self.peers_file()?;
-        let mut content = content.saved;
-        if let (Some(own), Some(other)) = (policy, policy_in(self.spaces_file()))
-            && other.revision > own.revision
-        {
-            content.admission = other.admission;
-        }
-        Ok(content)
+        self.contents().peers()
     }
 
     pub fn read_spaces(&self) -> Result<SavedSpaces> {
-        let WithPolicy {
-            mut content,
-            policy,
-        } = self.spaces_file()?;
-        match (policy, policy_in(self.peers_file())) {
-            (Some(own), Some(other)) if other.revision > own.revision => content = other.spaces,
-            // An earlier version cannot resume a space without writing both files.
-            (None, Some(other)) => content.paused.extend(other.spaces.paused),
-            _ => {}
+        self.contents().spaces()
+    }
+
+    fn contents(&self) -> Contents {
+        Contents {
+            peers: self.peers_file(),
+            spaces: self.spaces_file(),
         }
-        Ok(content)
     }
 
     fn peers_file(&self) -> Result<WithPolicy<Marked<Saved>>> {
@@ -149,22 +194,6 @@ impl Files {
             "delete it; unless peers.json has a copy, all spaces are then replicated until you \
              add or pause spaces again",
         )
-    }
-
-    /// Returns the policy with these values, under a new revision if they have changed.
-    fn policy(&self, admission: Admission, spaces: SavedSpaces) -> Policy {
-        let copies = [policy_in(self.peers_file()), policy_in(self.spaces_file())];
-        let newest = copies
-            .into_iter()
-            .flatten()
-            .max_by_key(|copy| copy.revision);
-        let newest = newest.unwrap_or_default();
-        let has_changed = newest.admission != admission || newest.spaces != spaces;
-        Policy {
-            revision: newest.revision.saturating_add(has_changed.into()),
-            admission,
-            spaces,
-        }
     }
 
     /// Returns each file that would keep the network from starting, and why. Creates none of them.
@@ -183,19 +212,25 @@ impl Files {
     pub fn save(&self, saved: &Saved) -> Result<()> {
         self.keyring.flush()?;
         self.identity.flush()?;
-        let spaces = self.read_spaces().unwrap_or_else(|_| saved.spaces.clone());
-        self.write_peers(saved, &self.policy(saved.admission, spaces))?;
+        let mut contents = self.contents();
+        let spaces = contents.spaces().unwrap_or_else(|_| saved.spaces.clone());
+        let policy = contents.policy(saved.admission, spaces);
+        self.write_peers(saved, policy, &mut contents)?;
 
         // Written last, so that the spaces are unchanged if this method fails.
-        self.save_spaces(&saved.spaces)
+        self.replace_spaces(&saved.spaces, &mut contents)
     }
 
     /// Keeps the mark, unless the node has had contact with a peer.
-    fn write_peers(&self, saved: &Saved, policy: &Policy) -> io::Result<()> {
+    fn write_peers(&self, saved: &Saved, policy: Policy, contents: &mut Contents) -> Result<()> {
         let has_contact = saved.peers.iter().any(|peer| peer.last_contact.is_some());
-        let is_private =
-            !has_contact && self.peers_file().is_ok_and(|file| file.content.is_private);
-        write(&self.peers, &Marked { saved, is_private }, policy)
+        let was_private = matches!(&contents.peers, Ok(file) if file.content.is_private);
+        let marked = Marked {
+            saved: saved.clone(),
+            is_private: was_private && !has_contact,
+        };
+        contents.peers = Ok(write(&self.peers, marked, policy)?);
+        Ok(())
     }
 
     /// Returns whether the store is on disk, is not a shared one, and has never used the network.
@@ -239,30 +274,37 @@ impl Files {
     }
 
     pub fn save_spaces(&self, spaces: &SavedSpaces) -> Result<()> {
-        if self.read_spaces().ok().as_ref() != Some(spaces) {
-            let admission = match self.read_peers() {
-                Ok(saved) => saved.admission,
-                Err(_) => policy_in(self.spaces_file()).unwrap_or_default().admission,
+        self.replace_spaces(spaces, &mut self.contents())
+    }
+
+    fn replace_spaces(&self, spaces: &SavedSpaces, contents: &mut Contents) -> Result<()> {
+        if contents.spaces().ok().as_ref() != Some(spaces) {
+            let admission = match (contents.peers(), policy_in(&contents.spaces)) {
+                (Ok(saved), _) => saved.admission,
+                (Err(_), Some(copy)) => copy.admission,
+                (Err(_), None) => Admission::default(),
             };
-            write(
-                &self.spaces,
-                spaces,
-                &self.policy(admission, spaces.clone()),
-            )?;
+            let policy = contents.policy(admission, spaces.clone());
+            contents.spaces = Ok(write(&self.spaces, spaces.clone(), policy)?);
         }
-        self.copy_policy();
+        self.copy_policy_of(contents);
         Ok(())
     }
 
     /// Gives both files the current policy. A failure is only logged, because one file has it.
     pub fn copy_policy(&self) {
-        let copied = self.saved().and_then(|saved| {
-            let policy = self.policy(saved.admission, saved.spaces.clone());
-            if policy_in(self.peers_file()).unwrap_or_default() != policy {
-                self.write_peers(&saved, &policy)?;
+        self.copy_policy_of(&mut self.contents());
+    }
+
+    fn copy_policy_of(&self, contents: &mut Contents) {
+        let copied = contents.saved().and_then(|saved| {
+            let policy = contents.policy(saved.admission, saved.spaces.clone());
+            let is_current = |copy: Option<&Policy>| *copy.unwrap_or(&Policy::default()) == policy;
+            if !is_current(policy_in(&contents.peers)) {
+                self.write_peers(&saved, policy.clone(), contents)?;
             }
-            if policy_in(self.spaces_file()).unwrap_or_default() != policy {
-                write(&self.spaces, &saved.spaces, &policy)?;
+            if !is_current(policy_in(&contents.spaces)) {
+                contents.spaces = Ok(write(&self.spaces, saved.spaces, policy.clone())?);
             }
             Ok(())
         });
@@ -272,13 +314,20 @@ impl Files {
     }
 }
 
-fn policy_in<T>(file: Result<WithPolicy<T>>) -> Option<Policy> {
-    file.ok()?.policy
+fn policy_in<T>(file: &Result<WithPolicy<T>>) -> Option<&Policy> {
+    file.as_ref().ok()?.policy.as_ref()
 }
 
-fn write(file: &PrivateFile, content: &impl Serialize, policy: &Policy) -> io::Result<()> {
-    let policy = Some(policy.clone());
-    file.write_json(&WithPolicy { content, policy })
+/// Replaces a file, and returns its new content.
+fn write<T: Serialize>(
+    file: &PrivateFile,
+    content: T,
+    policy: Policy,
+) -> io::Result<WithPolicy<T>> {
+    let policy = Some(policy);
+    let written = WithPolicy { content, policy };
+    file.write_json(&written)?;
+    Ok(written)
 }
 
 fn encode_identity(identity: &Keypair) -> io::Result<Vec<u8>> {

@@ -310,6 +310,10 @@ pub struct SpacePlacement {
     /// The number of unreachable nodes that are known to replicate the space. A node forgets them
     /// when it restarts, until a neighbor reports them again.
     pub unreachable: usize,
+    /// The number of other nodes that may replicate the space, and are in neither count. They are
+    /// not connected to this node, and have too many spaces to announce them all.
+    #[serde(default)]
+    pub unknown: usize,
 }
 
 /// Whether this node replicates a space.

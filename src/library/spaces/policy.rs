@@ -188,7 +188,18 @@ impl SavedSpaces {
         channel: Channel,
         named: Option<&[SpaceName]>,
     ) -> Option<Withheld> {
-        let omits = |list: Option<&[SpaceName]>| list.is_some_and(|list| !list.contains(space));
+        self.excludes_by(space, channel, named, |list| list.contains(space))
+    }
+
+    /// Like `excludes`, with a function that looks `space` up in a list.
+    fn excludes_by(
+        &self,
+        space: &SpaceName,
+        channel: Channel,
+        named: Option<&[SpaceName]>,
+        is_in: impl Fn(&[SpaceName]) -> bool,
+    ) -> Option<Withheld> {
+        let omits = |list: Option<&[SpaceName]>| list.is_some_and(|list| !is_in(list));
         let is_exchange = channel == Channel::Exchange;
         if self.paused.contains(space) && !is_exchange {
             return Some(Withheld::Paused);
@@ -210,5 +221,52 @@ impl SavedSpaces {
             Channel::Peers | Channel::Exchange if named.is_some() => None,
             _ => saved,
         }
+    }
+}
+
+/// A list of spaces in ascending order.
+#[derive(Clone, PartialEq)]
+pub struct SortedNames(Vec<SpaceName>);
+
+impl SortedNames {
+    pub fn new(mut names: Vec<SpaceName>) -> Self {
+        names.sort_unstable();
+        Self(names)
+    }
+}
+
+/// [`SavedSpaces`] for a caller that decides about many spaces. A decision takes logarithmic time.
+#[derive(Clone, PartialEq, Default)]
+pub struct SortedSpaces(SavedSpaces);
+
+impl SortedSpaces {
+    pub fn new(mut saved: SavedSpaces) -> Self {
+        for list in saved.chosen.iter_mut().chain(&mut saved.limits.spaces) {
+            list.sort_unstable();
+        }
+        Self(saved)
+    }
+
+    /// Replaces [`SavedSpaces::chosen`].
+    pub fn choose(&mut self, spaces: Vec<SpaceName>) {
+        self.0.chosen = Some(SortedNames::new(spaces).0);
+    }
+
+    /// See [`SavedSpaces::excludes`].
+    pub fn excludes(
+        &self,
+        space: &SpaceName,
+        channel: Channel,
+        named: Option<&SortedNames>,
+    ) -> Option<Withheld> {
+        let named = named.map(|names| names.0.as_slice());
+        let is_in = |list: &[SpaceName]| list.binary_search(space).is_ok();
+        self.0.excludes_by(space, channel, named, is_in)
+    }
+
+    /// See [`SavedSpaces::allows_all`].
+    pub fn allows_all(&self, channel: Channel, named: Option<&SortedNames>) -> bool {
+        let named = named.map(|names| names.0.as_slice());
+        self.0.allows_all(channel, named)
     }
 }

@@ -92,7 +92,7 @@ fn a_space_moves_to_a_node_that_starts_without_spaces() {
     let dropped = ok(&old.store, &["placement", "drop", "red", "--yes", "--json"]);
     assert_eq!(
         parse(&dropped),
-        json!({ "space": "red", "state": "dropped", "replicas": 1, "unreachable_replicas": 0 })
+        json!({ "space": "red", "state": "dropped", "replicas": 1, "unreachable_replicas": 0, "unknown_replicas": 0 })
     );
     assert!(has_pattern(&new.store, "red", "tea"));
     assert_eq!(new.placement("blue"), Value::Null);

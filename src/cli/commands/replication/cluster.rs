@@ -221,7 +221,7 @@ fn warn_about_unreachable_replicas(store: &Store) {
     let spaces = placements
         .iter()
         .filter(|entry| entry.state == PlacementState::Replicated)
-        .filter(|entry| entry.replicas == 1 && entry.unreachable > 0)
+        .filter(|entry| entry.replicas == 1 && entry.unreachable + entry.unknown > 0)
         .map(|entry| &entry.space)
         .join(", ");
     if !spaces.is_empty() {

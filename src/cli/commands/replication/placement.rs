@@ -429,16 +429,20 @@ fn print_rows<'a>(
     placements: impl IntoIterator<Item = &'a SpacePlacement>,
     cli: &Cli,
 ) -> Result<()> {
+    let placements = Vec::from_iter(placements);
+    let mut columns = String::from("space state replicas unreachable_replicas=unreachable");
+    if placements.iter().any(|placement| placement.unknown > 0) {
+        columns += " unknown_replicas=unknown";
+    }
+
     let rows = placements.into_iter().map(|placement| {
         json!({
             "space": placement.space,
             "state": placement.state.to_string(),
             "replicas": placement.replicas,
             "unreachable_replicas": placement.unreachable,
+            "unknown_replicas": placement.unknown,
         })
     });
-    cli.rows(
-        "space state replicas unreachable_replicas=unreachable",
-        rows,
-    )
+    cli.rows(&columns, rows)
 }

@@ -265,6 +265,7 @@ fn space_row(space: &SpaceStatus, placement: Option<&SpacePlacement>, cli: &Cli)
         "placement": state.map(|state| state.to_string()),
         "replicas": replicas,
         "unreachable_replicas": placement.map(|placement| placement.unreachable),
+        "unknown_replicas": placement.map(|placement| placement.unknown),
     })
 }
 
@@ -273,6 +274,9 @@ fn describe_replicas(placement: &SpacePlacement) -> String {
     let mut notes = Vec::new();
     if placement.unreachable > 0 {
         notes.push(format!("+{} unreachable", placement.unreachable));
+    }
+    if placement.unknown > 0 {
+        notes.push(format!("up to {} more", placement.unknown));
     }
     if placement.state != PlacementState::Replicated {
         notes.push(format!("{} here", placement.state));

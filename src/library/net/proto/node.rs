@@ -9,7 +9,7 @@ use libp2p::{Multiaddr, PeerId};
 use super::cluster::Cluster;
 use super::context::{Context, Safeguard};
 use super::ids::{CallId, ConnectionId};
-use super::input::{Connected, StoredSpaces};
+use super::input::{Connected, SpaceState, StoredSpaces};
 use super::links::configured::Configured;
 use super::links::dialing::Dialer;
 use super::links::overlay::DEGREE_MAX;
@@ -174,7 +174,8 @@ impl Node {
         self.set_invitation(None, cx);
         self.synchronize_members(cx);
         self.erasures.on_changed(self.membership.list(), cx);
-        self.refresh_spaces(cx);
+        self.spaces.refresh(self.membership.list(), cx.now.instant);
+        self.apply_selection(cx);
     }
 
     /// Ends all connections before a key rotation, and withdraws what they have shown about other
@@ -226,9 +227,9 @@ impl Node {
         self.heartbeats.on_offered(changes, &mut self.cluster);
     }
 
-    /// Call this after the selection or the cluster key has changed.
-    pub fn refresh_spaces(&mut self, cx: &mut Context) {
-        self.spaces.refresh(self.membership.list(), cx.now.instant);
+    /// Call this after the selection has changed.
+    pub fn apply_selection(&mut self, cx: &mut Context) {
+        self.spaces.apply_selection(cx.now.instant);
         self.publish_spaces(cx);
 
         let group = self.spaces.selection().group();
@@ -252,22 +253,25 @@ impl Node {
     }
 
     pub fn on_stored_spaces(&mut self, changes: StoredSpaces, cx: &mut Context) {
-        let dropped = self.spaces.dropped_after(&changes);
-        if let Some(new) = &dropped {
-            let old = self.spaces.selection().dropped();
-            if !new.is_subset(old) {
-                self.last_drop = Some(cx.now.instant);
-            }
-            if !old.is_subset(new) && cx.is_enabled(Safeguard::RestartStreams) {
-                self.restart_streams_from_before_drop(cx);
+        let mut has_dropped = false;
+        let mut has_added_again = false;
+        for (space, state) in &changes {
+            let is_dropped = *state == SpaceState::Dropped;
+            if self.spaces.set_dropped(space, is_dropped) {
+                has_dropped |= is_dropped;
+                has_added_again |= !is_dropped;
             }
         }
+        if has_dropped {
+            self.last_drop = Some(cx.now.instant);
+        }
+        if has_added_again && cx.is_enabled(Safeguard::RestartStreams) {
+            self.restart_streams_from_before_drop(cx);
+        }
 
-        let has_new_selection = dropped.is_some();
-        self.spaces.set_dropped(dropped);
         let has_changed = self.spaces.set_stored(changes, cx.now.instant);
-        if has_new_selection {
-            self.refresh_spaces(cx);
+        if has_dropped || has_added_again {
+            self.apply_selection(cx);
         } else if has_changed {
             self.publish_spaces(cx);
         }
@@ -494,6 +498,7 @@ impl Node {
         if peer.set_hello(hello) {
             cx.save_soon();
         }
+        self.placement.on_hello(id, peer);
         if has_new_selection {
             self.spaces.update_topics_of(id, &self.cluster);
             self.spaces.reconsider_turns(cx.now.instant);
@@ -614,7 +619,7 @@ impl Node {
         if cx.is_enabled(Safeguard::CloseIgnoredStreams) || !self.cluster.peers.is_connected(&id) {
             cx.network(Action::CloseLink(id));
         }
-        self.barriers.on_stream_reset(&id);
+        self.barriers.on_stream_reset(&id, cx);
         self.heartbeats.on_disconnected(&id);
         self.spaces.on_disconnected(&id, cx)
     }

@@ -117,7 +117,7 @@ impl State {
     }
 
     /// The spaces that the application wants to replicate. `None` for all.
-    pub fn space_filter(&self) -> Option<&[SpaceName]> {
+    pub fn space_filter(&self) -> Option<Vec<SpaceName>> {
         self.node.spaces.selection().filter()
     }
 
@@ -290,7 +290,7 @@ impl State {
             } => self.on_closed(peer, connection, reason),
 
             Input::InboundStream(peer) => {
-                node.barriers.on_stream_reset(&peer);
+                node.barriers.on_stream_reset(&peer, cx);
                 node.placement.on_stream_opened(peer);
             }
             Input::OutboundStream(peer, limit) if peers.is_linked(&peer) => {
@@ -302,7 +302,7 @@ impl State {
                     link.control = Some(level);
                 }
                 node.placement.on_stream_opened(peer);
-                node.barriers.on_stream_reset(&peer);
+                node.barriers.on_stream_reset(&peer, cx);
                 node.spaces.on_stream_opened(&peer, cx.now.instant);
                 node.heartbeats.send(peer, BATCH, &mut node.cluster, cx);
             }
@@ -401,7 +401,7 @@ impl State {
             node.dialer.dial_due(&mut node.cluster, cx);
         }
         node.placement
-            .on_tick(node.spaces.selected(), &node.cluster, cx);
+            .on_tick(node.spaces.selection(), &node.cluster, cx);
         node.handoffs.on_tick(&node.cluster, &node.spaces, cx);
         node.update_draining(cx);
         node.record_first_sync(cx);
@@ -586,7 +586,7 @@ impl State {
                 if result.is_ok() {
                     let overrides = node.spaces.selection().without_override(&space);
                     node.spaces.set_overrides(overrides);
-                    node.refresh_spaces(cx);
+                    node.apply_selection(cx);
                     cx.save_soon();
                 }
                 node.handoffs.on_deleted(&space, result, cx);

@@ -402,6 +402,14 @@ impl Announcement {
         (self.spaces.listed().len() < SET_KEYS_MAX).then_some(&self.spaces)
     }
 
+    /// Whether the node replicates a space. `None` if the truncated part of the set would tell. A
+    /// truncated set keeps its lowest keys.
+    pub fn includes(&self, space: SpaceKey) -> Option<bool> {
+        let is_known =
+            self.complete_spaces().is_some() || self.spaces.listed().last() >= Some(&space);
+        is_known.then(|| self.spaces.contains(space))
+    }
+
     /// Whether all fields are within their limits.
     pub fn is_valid(&self) -> bool {
         let addresses = &self.contact.addresses;

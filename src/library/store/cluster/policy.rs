@@ -4,7 +4,7 @@ use std::fmt;
 
 use consilience_crdt::model::SpaceName;
 
-use crate::spaces::{Channel, SavedSpaces, Withheld};
+use crate::spaces::{Channel, SortedNames, SortedSpaces, Withheld};
 use crate::store::handle::Store;
 use crate::writer::{Error, ErrorReason, Result};
 
@@ -15,7 +15,7 @@ use crate::writer::{Error, ErrorReason, Result};
 #[derive(Clone)]
 pub struct SpacePolicy {
     pub(crate) store: Store,
-    pub(crate) saved: SavedSpaces,
+    pub(crate) saved: SortedSpaces,
     pub(crate) node: NodeSpaces,
     pub(crate) requested: Option<SpaceName>,
 }
@@ -29,14 +29,14 @@ impl fmt::Debug for SpacePolicy {
 }
 
 /// The spaces that a running node replicates.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 #[cfg_attr(not(feature = "net"), allow(dead_code))]
 pub enum NodeSpaces {
     /// No node is running, or it follows the saved settings.
     Saved,
-    Only(Vec<SpaceName>),
+    Only(SortedNames),
     /// A node of an earlier version, which ignores the saved settings. `None` for all spaces.
-    Older(Option<Vec<SpaceName>>),
+    Older(Option<SortedNames>),
     /// The node is too old to report its spaces, as this error says.
     Unknown(Error),
 }
@@ -57,12 +57,15 @@ impl SpacePolicy {
         if space.is_local() {
             return Some(Withheld::Local);
         }
-        let requested = self.requested.as_ref().map(std::slice::from_ref);
         match (channel, &self.node) {
-            (Channel::Exchange, _) => self.saved.excludes(space, channel, requested),
+            (Channel::Exchange, _) => {
+                let requested = self.requested.clone();
+                let requested = requested.map(|space| SortedNames::new(vec![space]));
+                self.saved.excludes(space, channel, requested.as_ref())
+            }
             (Channel::Remote, _) if self.requested.as_ref() == Some(space) => None,
             (Channel::Peers, NodeSpaces::Older(_) | NodeSpaces::Unknown(_)) => {
-                SavedSpaces::default().excludes(space, channel, self.running())
+                SortedSpaces::default().excludes(space, channel, self.running())
             }
             _ => self.saved.excludes(space, channel, self.running()),
         }
@@ -83,11 +86,11 @@ impl SpacePolicy {
         }
     }
 
-    fn running(&self) -> Option<&[SpaceName]> {
+    fn running(&self) -> Option<&SortedNames> {
         match &self.node {
             NodeSpaces::Saved | NodeSpaces::Unknown(_) => None,
             NodeSpaces::Only(spaces) => Some(spaces),
-            NodeSpaces::Older(spaces) => spaces.as_deref(),
+            NodeSpaces::Older(spaces) => spaces.as_ref(),
         }
     }
 
@@ -113,7 +116,7 @@ impl SpacePolicy {
     /// Returns the policy that applies after [`choose_spaces`](crate::Cluster::choose_spaces).
     #[must_use]
     pub fn choosing(mut self, spaces: Vec<SpaceName>) -> Self {
-        self.saved.chosen = Some(spaces);
+        self.saved.choose(spaces);
         self
     }
 }

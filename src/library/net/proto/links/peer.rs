@@ -108,6 +108,8 @@ pub struct Link {
     /// The announcements that the peer's placement summary lists and this node has yet to receive.
     /// `None` until that summary arrives.
     pub awaited_announcements: Option<BTreeSet<NodeKey>>,
+    /// The nodes whose announcements were not forwarded, because the peer has links to them.
+    pub withheld_announcements: BTreeSet<PeerId>,
 }
 
 /// How a peer receives gossip.
@@ -316,6 +318,7 @@ impl Peer {
             control: None,
             pruned: None,
             awaited_announcements: None,
+            withheld_announcements: BTreeSet::new(),
         });
         // An address with a peer id is one at which others have only observed the peer.
         let listeners = listens.iter().filter(|address| peer_of(address).is_none());

@@ -5,6 +5,10 @@
 //! send the announcements that the other is missing. Nodes that replicate everything announce
 //! nothing, so a cluster of such nodes sends no announcements.
 //!
+//! A node that gets an announcement from its author *withholds* it from the neighbors that report
+//! a link to that author, because the author sends it to them too. If such a neighbor stops
+//! reporting the link, it may have missed the announcement, which is then forwarded after all.
+//!
 //! A node does not persist its announcement. If it receives a stale one from an earlier run, for
 //! example after a restart with a wrong clock, it announces again with a higher version.
 
@@ -16,8 +20,9 @@ use std::time::{Duration, Instant};
 use libp2p::PeerId;
 
 use super::directory::{ANNOUNCEMENTS_MAX, LIFETIME_MS};
+use super::selection::SpaceSelection;
 use crate::net::proto::cluster::Cluster;
-use crate::net::proto::context::Context;
+use crate::net::proto::context::{Context, Safeguard};
 use crate::net::proto::input::ControlLevel;
 use crate::net::proto::links::overlay::NodeKey;
 use crate::net::proto::links::peer::Peer;
@@ -48,10 +53,10 @@ struct Outbox {
 }
 
 impl Placement {
-    /// Announces `spaces` if they have changed, and sends one batch to each neighbor that needs
-    /// one.
-    pub fn on_tick(&mut self, spaces: &SpaceSet, cluster: &Cluster, cx: &mut Context) {
-        self.announce(spaces, cluster, cx);
+    /// Announces the selected spaces if they have changed, and sends one batch to each neighbor
+    /// that needs one.
+    pub fn on_tick(&mut self, selection: &SpaceSelection, cluster: &Cluster, cx: &mut Context) {
+        self.announce(selection, cluster, cx);
 
         for (peer, mut outbox) in mem::take(&mut self.outboxes) {
             let link = cluster.peers.get(&peer).and_then(Peer::link);
@@ -88,6 +93,19 @@ impl Placement {
     /// lost messages.
     pub fn on_stream_opened(&mut self, peer: PeerId) {
         self.outboxes.entry(peer).or_default().needs_summary = true;
+    }
+
+    /// Queues the withheld announcements of the nodes that a neighbor's hello no longer lists.
+    pub fn on_hello(&mut self, id: PeerId, peer: &mut Peer) {
+        let listed: BTreeSet<_> = peer.neighbors().collect();
+        let Some(link) = peer.link_mut() else {
+            return;
+        };
+        for author in &link.withheld_announcements - &listed {
+            link.withheld_announcements.remove(&author);
+            let outbox = self.outboxes.entry(id).or_default();
+            outbox.nodes.insert(node_key(&author));
+        }
     }
 
     /// Queues the announcements that are newer than those in a neighbor's summary.
@@ -179,7 +197,7 @@ impl Placement {
             let is_relevant =
                 previous.is_none_or(|entry| is_related(entry)) || is_related(&announcement);
             if cluster.directory.insert(node, announcement, now_ms) {
-                changed.push(node);
+                changed.push(id);
                 affects_partners |= is_relevant;
                 // A node announces itself after each restart.
                 if let Some(peer) = cluster.peers.get_mut(&id) {
@@ -200,7 +218,9 @@ impl Placement {
             }
         }
 
-        self.flood(&changed, Some(from), cluster);
+        for author in changed {
+            self.forward(author, from, cluster, cx);
+        }
         affects_partners
     }
 
@@ -215,7 +235,7 @@ impl Placement {
         }
     }
 
-    fn announce(&mut self, spaces: &SpaceSet, cluster: &Cluster, cx: &Context) {
+    fn announce(&mut self, selection: &SpaceSelection, cluster: &Cluster, cx: &Context) {
         let now_ms = milliseconds(cx.now.wall);
         let is_current = match &self.own {
             None => cluster.own.spaces == 0,
@@ -229,25 +249,40 @@ impl Placement {
         if is_current || last.is_some_and(|last| cx.now.since(last) < ANNOUNCE_INTERVAL) {
             return;
         }
+        // A change that is still being saved may be taken back.
+        if selection.group() != cluster.own.spaces {
+            return;
+        }
 
         let previous_version = self.own.as_ref().map_or(0, |own| own.version);
         self.own = Some(Arc::new(Announcement {
             contact: cluster.own.contact.clone(),
             version: now_ms.max(previous_version.saturating_add(1)),
             group: cluster.own.spaces,
-            spaces: spaces.truncated(),
+            spaces: selection.keys().truncated(),
         }));
         self.last_announced = Some(cx.now.instant);
-        self.flood(&[cluster.own_key()], None, cluster);
+        for peer in cluster.peers.select(Peer::accepts_placement) {
+            let outbox = self.outboxes.entry(peer).or_default();
+            outbox.nodes.insert(cluster.own_key());
+        }
     }
 
-    fn flood(&mut self, nodes: &[NodeKey], source: Option<PeerId>, cluster: &Cluster) {
-        if nodes.is_empty() {
-            return;
-        }
-        for peer in cluster.peers.select(Peer::accepts_placement) {
-            if Some(peer) != source {
-                self.outboxes.entry(peer).or_default().nodes.extend(nodes);
+    /// Queues a new announcement, which `source` has sent, for the other neighbors.
+    fn forward(&mut self, author: PeerId, source: PeerId, cluster: &mut Cluster, cx: &Context) {
+        let node = node_key(&author);
+        for id in cluster.peers.select(Peer::accepts_placement) {
+            let Some(peer) = cluster.peers.get_mut(&id).filter(|_| id != source) else {
+                continue;
+            };
+            let gets_it_from_author = author == source && peer.neighbors().any(|id| id == author);
+            match peer.link_mut() {
+                Some(link) if gets_it_from_author => {
+                    if cx.is_enabled(Safeguard::ForwardWithheld) {
+                        link.withheld_announcements.insert(author);
+                    }
+                }
+                _ => _ = self.outboxes.entry(id).or_default().nodes.insert(node),
             }
         }
     }

@@ -10,15 +10,16 @@ use crate::net::proto::links::peer::Peer;
 use crate::net::proto::membership::status::{is_gone, is_reachable};
 use crate::net::proto::node::Node;
 use crate::net::proto::time::Now;
-use crate::net::proto::wire::{EVERYTHING, SpaceSet, hash64};
+use crate::net::proto::wire::{SpaceKey, hash64};
 use crate::process::{PlacementChanges, PlacementCursor, PlacementState, SpacePlacement};
 
 /// The placement of every space that this node stores, selects, or has paused or dropped.
 pub fn list(node: &Node, now: Now) -> Vec<SpacePlacement> {
     let selection = node.spaces.selection();
     let stored = node.spaces.stored().names();
+    let filter = selection.filter();
     let names: BTreeSet<_> = stored
-        .chain(selection.filter().into_iter().flatten())
+        .chain(filter.iter().flatten())
         .chain(&selection.overrides().paused)
         .chain(selection.dropped())
         .filter(|space| !space.is_local())
@@ -30,9 +31,15 @@ pub fn list(node: &Node, now: Now) -> Vec<SpacePlacement> {
 pub fn changes(node: &Node, cursor: Option<PlacementCursor>, now: Now) -> PlacementChanges {
     let (journal, epoch) = node.spaces.placement_changes();
     let state_of = |other: KnownNode<'_>| {
+        // The journal has the changes to a neighbor's list, which makes its announcement moot.
+        let announced = (!node.spaces.lists_all_spaces(&other.id)).then(|| {
+            let version = other.announcement.map(|announcement| announcement.version);
+            let is_in_own_group = other.group() == Some(node.cluster.own.spaces);
+            (other.group(), version, is_in_own_group)
+        });
         (
-            (other.key, other.group()),
-            other.announcement.map(|announcement| announcement.version),
+            other.key,
+            announced,
             is_up(&other, &node.cluster, now),
             node.spaces.session(&other.id).is_some(),
         )
@@ -68,20 +75,22 @@ fn describe<'a>(
         state: state(space, node),
         replicas: usize::from(node.spaces.replicates(space)),
         unreachable: 0,
+        unknown: 0,
     };
     let mut placements: Vec<_> = spaces.into_iter().map(placement).collect();
 
     for other in members(&node.cluster, now) {
-        let announced = announced_spaces(&other, node);
         let is_up = is_up(&other, &node.cluster, now);
         for placement in &mut placements {
             let space = &placement.space;
             // A neighbor's offer is more up to date than its directory entry.
-            let is_replica = node.spaces.is_replica(&other.id, space).unwrap_or_else(|| {
-                announced.is_some_and(|spaces| spaces.contains(node.spaces.key(space)))
-            });
-            placement.replicas += usize::from(is_replica && is_up);
-            placement.unreachable += usize::from(is_replica && !is_up);
+            let offered = node.spaces.is_replica(&other.id, space);
+            match offered.or_else(|| is_announced(&other, node.spaces.key(space), node)) {
+                Some(true) if is_up => placement.replicas += 1,
+                Some(true) => placement.unreachable += 1,
+                Some(false) => {}
+                None => placement.unknown += 1,
+            }
         }
     }
     placements
@@ -144,21 +153,20 @@ fn state(space: &SpaceName, node: &Node) -> PlacementState {
     }
 }
 
-/// The spaces that another node is known to replicate.
-fn announced_spaces<'a>(other: &KnownNode<'a>, node: &'a Node) -> Option<&'a SpaceSet> {
+/// Whether another node has made known that it replicates a space. `None` if it has too many spaces
+/// to announce this one.
+fn is_announced(other: &KnownNode<'_>, space: SpaceKey, node: &Node) -> Option<bool> {
     // The hello can arrive long before the node's heartbeat.
     if other.peer.hello().is_some_and(|hello| hello.all_spaces) {
-        return Some(&EVERYTHING);
+        return Some(true);
     }
-    match (other.group()?, other.announcement) {
-        (0, _) => Some(&EVERYTHING),
-        (group, _) if group == node.cluster.own.spaces => Some(node.spaces.selected()),
-        (_, None) => None,
-        // Even a truncated list names only spaces that the node has.
-        (_, Some(announcement)) => match &announcement.spaces {
-            listed @ SpaceSet::Only(_) => Some(listed),
-            SpaceSet::AllExcept(_) => announcement.complete_spaces(),
-        },
+    match (other.group(), other.announcement) {
+        (Some(0), _) => Some(true),
+        (Some(group), _) if group == node.cluster.own.spaces => {
+            Some(node.spaces.selected().contains(space))
+        }
+        (_, Some(announcement)) => announcement.includes(space),
+        (_, None) => Some(false),
     }
 }
 

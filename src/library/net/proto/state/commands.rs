@@ -269,6 +269,7 @@ impl Commands {
                     node.forget(inviter, cx);
                     end_join(node, cx);
                 }
+                node.apply_selection(cx);
                 cx.reply(call, Err(error));
             }
             (Pending::SaveRotatedKey(key), Ok(())) => {
@@ -281,7 +282,7 @@ impl Commands {
                 if result.is_err() {
                     node.spaces.set_overrides(previous);
                 }
-                node.refresh_spaces(cx);
+                node.apply_selection(cx);
                 cx.reply(call, result.map(|()| Response::Done));
             }
             (Pending::SaveState(response), Ok(())) => cx.reply(call, Ok(response)),
@@ -520,7 +521,7 @@ fn check_may_change(space: &SpaceName, node: &Node) -> Result<()> {
 fn check_may_pause(space: &SpaceName, node: &Node) -> Result<()> {
     check_may_change(space, node)?;
 
-    let is_listed = node.spaces.selection().filter().is_some() && node.spaces.replicates(space);
+    let is_listed = node.spaces.selection().is_limited() && node.spaces.replicates(space);
     if !is_listed {
         check_is_stored(space, node)?;
     }

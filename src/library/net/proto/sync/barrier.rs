@@ -268,9 +268,10 @@ impl Barriers {
 
     /// Fails all open requests to a peer, because a stream that carried them or their replies has
     /// been closed or replaced.
-    pub fn on_stream_reset(&mut self, peer: &PeerId) {
+    pub fn on_stream_reset(&mut self, peer: &PeerId, cx: &Context) {
+        let reply = (!cx.is_enabled(Safeguard::FailLostReplies)).then(Vec::new);
         for barrier in &mut self.active {
-            barrier.round.record_reply(peer, None);
+            barrier.round.record_reply(peer, reply.clone());
         }
     }
 

@@ -5,7 +5,7 @@
 //! that both offer according to the [`Schedule`].
 //!
 //! A change to one space visits only that space: see `spaces/matching.rs`. All are visited at the
-//! start, for a new neighbor, and when the selection or the cluster key changes, as after a drop.
+//! start, for a new neighbor, and when the cluster key or the whole choice of spaces changes.
 
 #[cfg(feature = "internals")]
 mod checks;
@@ -33,7 +33,7 @@ use crate::net::proto::context::{Context, Safeguard};
 use crate::net::proto::input::{Polled, PullResult, Pulled, SpaceState, StoredSpaces, Transfer};
 use crate::net::proto::links::peer::GossipUse;
 use crate::net::proto::output::Action;
-use crate::net::proto::placement::selection::SpaceSelection;
+use crate::net::proto::placement::selection::{Changes, SpaceSelection};
 use crate::net::proto::wire::{
     Availability, CONTACTS_MAX, Contact, Hello, SpaceKey, SpaceSet, space_key,
 };
@@ -60,7 +60,6 @@ enum Missing {
 pub struct Spaces {
     /// The spaces that the application wants to replicate.
     selection: SpaceSelection,
-    selected: SpaceSet,
     member_list: SpaceName,
     stored: Stored,
     /// The stored and selected spaces, and the member list.
@@ -97,7 +96,6 @@ impl Spaces {
         epoch: u64,
     ) -> Self {
         let mut spaces = Self {
-            selected: selection.to_set(),
             selection,
             member_list,
             stored: Stored::default(),
@@ -115,8 +113,8 @@ impl Spaces {
             placement_epoch: epoch,
             visits: 0,
         };
-        spaces.set_dropped(spaces.dropped_after(&stored));
         for (space, state) in stored {
+            spaces.set_dropped(&space, state == SpaceState::Dropped);
             spaces.stored.set(space, state);
         }
         spaces
@@ -126,14 +124,14 @@ impl Spaces {
         &self.selection
     }
 
-    /// Call [`Self::refresh`] afterwards.
+    /// Call [`Self::apply_selection`] afterwards.
     pub fn set_overrides(&mut self, overrides: SavedSpaces) {
         self.selection.set_overrides(overrides);
     }
 
     /// The keys of the selected spaces.
     pub fn selected(&self) -> &SpaceSet {
-        &self.selected
+        self.selection.keys()
     }
 
     /// Whether `space` is stored, and peers may pull it.
@@ -165,29 +163,9 @@ impl Spaces {
         (&self.placement_changes, self.placement_epoch)
     }
 
-    /// Returns the dropped spaces after `changes`, or `None` if they stay the same.
-    pub fn dropped_after(&self, changes: &StoredSpaces) -> Option<BTreeSet<SpaceName>> {
-        let old = self.selection.dropped();
-        let mut new = None;
-        for (space, state) in changes {
-            let is_dropped = *state == SpaceState::Dropped;
-            if is_dropped != old.contains(space) {
-                let new = new.get_or_insert_with(|| old.clone());
-                if is_dropped {
-                    new.insert(space.clone());
-                } else {
-                    new.remove(space);
-                }
-            }
-        }
-        new
-    }
-
-    /// Call [`Self::refresh`] afterwards.
-    pub fn set_dropped(&mut self, dropped: Option<BTreeSet<SpaceName>>) {
-        if let Some(dropped) = dropped {
-            self.selection.set_dropped(dropped);
-        }
+    /// Returns whether that has changed, in which case [`Self::apply_selection`] must be called.
+    pub fn set_dropped(&mut self, space: &SpaceName, is_dropped: bool) -> bool {
+        self.selection.set_dropped(space, is_dropped)
     }
 
     /// Returns whether any space has changed, in which case [`Self::publish`] must be called.
@@ -234,11 +212,24 @@ impl Spaces {
         self.schedule.session(peer)
     }
 
-    /// Visits all spaces, after the selection or the key has changed. Call [`Self::publish`]
-    /// afterwards.
+    /// Visits the spaces that have been selected or deselected. Call [`Self::publish`] afterwards.
+    pub fn apply_selection(&mut self, now: Instant) {
+        match self.selection.take_changes() {
+            Changes::Only(spaces) => {
+                for space in spaces {
+                    // A neighbor should learn of tombstones together with their application space.
+                    self.reconcile(&tombstone::space_of(&space), now);
+                    self.reconcile(&space, now);
+                }
+            }
+            Changes::All => self.refresh(&self.member_list.clone(), now),
+        }
+    }
+
+    /// Visits all spaces, after the key has changed. Call [`Self::publish`] afterwards.
     pub fn refresh(&mut self, member_list: &SpaceName, now: Instant) {
         self.member_list = member_list.clone();
-        self.selected = self.selection.to_set();
+        self.selection.take_changes();
         self.placement_epoch = self.placement_epoch.wrapping_add(1);
 
         let theirs = self.neighbors.values().flat_map(|each| each.offered.keys());

@@ -61,6 +61,11 @@ impl Spaces {
         self.earlier(peer).is_some_and(Earlier::is_rotating)
     }
 
+    /// Whether a neighbor's list shows, for every space, whether the neighbor has a replica.
+    pub fn lists_all_spaces(&self, peer: &PeerId) -> bool {
+        matches!(self.neighbors.get(peer), Some(each) if each.is_complete && each.earlier.is_none())
+    }
+
     /// Whether a neighbor may have a replica of `space` although its hello does not list it. An
     /// earlier version may list a space only while this node needs it.
     pub(super) fn may_be_unlisted(&self, peer: &PeerId, space: &SpaceName) -> bool {

@@ -310,6 +310,27 @@ fn a_crash_while_a_rewrite_deletes_its_files_brings_no_removed_pattern_back() {
 }
 
 #[test]
+fn a_catch_up_ends_although_it_is_interrupted_whenever_it_has_fetched_something() {
+    let mut peer = with_patterns(1, 50);
+    peer.truncate(u64::MAX).unwrap();
+    let mut local = replica(2);
+
+    let attempt = |_| {
+        let (mut client, mut server) = (Client::default(), Server::default());
+        let mut next = client.pull(&local).unwrap();
+        while !matches!(next, Next::Done(_)) && !client.take_has_fetched() {
+            let response = ask(&mut server, &mut peer, next);
+            next = client.receive(&mut local, response).unwrap();
+        }
+        matches!(next, Next::Done(_))
+    };
+    let interruptions = (0..10).position(attempt);
+    assert!(matches!(interruptions, Some(1..)), "{interruptions:?}");
+    local.merge_all().unwrap();
+    assert_eq!(local.len(), 50);
+}
+
+#[test]
 fn a_resumed_rewrite_keeps_what_a_fetched_state_shares_with_a_removed_pattern() {
     let mut peer = with_patterns(1, 1);
     let mut local = copy(&peer, 2);

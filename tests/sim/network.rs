@@ -68,6 +68,13 @@ impl Scenario {
         Simulation::new(self).run()
     }
 
+    /// Like [`Scenario::run`], but streams often fail while they carry the message of a barrier.
+    pub fn run_losing_barrier_messages(self) -> Result<Totals, Failure> {
+        let mut simulation = Simulation::new(self);
+        simulation.faults.lost_barrier_messages = 30;
+        simulation.run()
+    }
+
     /// Runs the scenario, and returns a line for each step, output and violation.
     pub fn trace(self) -> Vec<String> {
         let mut simulation = Simulation::new(self);

@@ -156,6 +156,30 @@ fn without_relaying_a_barrier_passes_too_early() {
 }
 
 #[test]
+fn barriers_keep_their_promise_although_their_messages_are_lost() {
+    for seed in seeds(4, 200) {
+        let result = small(seed).run_losing_barrier_messages();
+        assert_eq!(result.err(), None, "seed {seed}");
+    }
+}
+
+#[test]
+#[ignore = "slow, but part of .ci/run"]
+fn if_a_lost_reply_counts_as_a_success_a_barrier_passes_too_early() {
+    let fails = |seed: &u64| {
+        let scenario = Scenario {
+            disabled: Some(Safeguard::FailLostReplies),
+            ..small(*seed)
+        };
+        let result = scenario.run_losing_barrier_messages();
+        result.is_err_and(|failure| failure.what.contains("is missing events"))
+    };
+    let seed = (1..=SEARCH_SEEDS).find(fails).expect("a history fails");
+    println!("seed {seed} fails");
+    assert_eq!(small(seed).run_losing_barrier_messages().err(), None);
+}
+
+#[test]
 #[ignore = "slow"]
 fn without_probing_clones_keep_the_same_ids() {
     assert_is_needed(Safeguard::ProbeClones, "shares an id with a clone");
@@ -327,7 +351,7 @@ fn if_a_fenced_store_confirms_a_handoff_the_last_replica_is_dropped() {
 #[test]
 fn new_spaces_reach_their_nodes_although_lists_are_cut_and_late() {
     let mut totals = Totals::default();
-    for seed in seeds(3, 200) {
+    for seed in seeds(3, 3) {
         totals.add(&assert_rebalances(sign_ups(seed)).totals);
     }
 
@@ -345,6 +369,22 @@ fn new_spaces_reach_their_nodes_although_lists_are_cut_and_late() {
     ] {
         assert!(totals.counts.contains_key(event), "never seen: {event}");
     }
+}
+
+/// A drop that loses writes can take more than a hundred of these histories to show.
+#[test]
+#[ignore = "slow, but part of .ci/run"]
+fn spaces_that_are_added_and_dropped_lose_no_write_in_many_histories() {
+    for seed in seeds(200, 200) {
+        assert_rebalances(sign_ups(seed));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn unless_withheld_announcements_are_forwarded_a_node_misses_one() {
+    let bug = PlantedBug::Without(Safeguard::ForwardWithheld);
+    assert_is_noticed(bug, sparse_rebalancing, "no convergence");
 }
 
 #[test]

@@ -78,6 +78,31 @@ fn a_long_sync_does_not_count_a_pull_between_the_other_nodes() {
     assert!(duplicate_percent(cost) <= 2);
 }
 
+fn beside_import(delay_seconds: u64, is_new: bool) -> Workload {
+    Workload::BesideImport {
+        download: 2 * DOWNLOAD + Duration::from_secs(delay_seconds),
+        delay: Duration::from_secs(delay_seconds),
+        is_new,
+    }
+}
+
+#[test]
+fn a_write_waits_for_one_turn_of_an_import_however_long_that_has_run() {
+    for seed in seeds(1, 20) {
+        for (delay, is_new) in [(4, true), (4, false), (300, true), (300, false)] {
+            let cost = measure(seed, 2, None, beside_import(delay, is_new));
+            assert!(cost.time <= Duration::from_secs(12));
+            assert!(duplicate_percent(cost) <= 2);
+        }
+    }
+}
+
+#[test]
+fn without_yielding_a_write_waits_for_the_whole_import() {
+    let cost = measure(1, 2, Some(Safeguard::YieldLinks), beside_import(4, true));
+    assert!(cost.time >= DOWNLOAD);
+}
+
 fn tenants(spaces: usize, active: usize, selective_nodes: usize) -> Workload {
     Workload::Tenants {
         spaces,

@@ -1,6 +1,6 @@
 //! Issues commands, and checks their replies.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use consilience::net::proto::{CallId, Command, Input};
@@ -39,7 +39,9 @@ pub enum Promise {
 
 /// The situation in which a barrier was started.
 pub struct Barrier {
-    started: Duration,
+    /// The pairs of nodes whose streams had worked for long enough, with the id of the first one's
+    /// link.
+    links: BTreeMap<(usize, usize), u64>,
     /// The caller's state when the command started.
     spaces: Vec<(SpaceName, Versions)>,
     /// The nodes that shared their peer id with a clone. Others cannot tell them apart.
@@ -72,7 +74,7 @@ impl Simulation {
         let store = &self.machines[node].store;
         let names = store.names().into_iter().filter(|name| !name.is_local());
         let barrier = Barrier {
-            started: self.now(),
+            links: self.established_links(),
             spaces: names
                 .map(|name| (name.clone(), store.versions(&name)))
                 .collect(),
@@ -98,15 +100,17 @@ impl Simulation {
         }
     }
 
-    /// Checks that the caller's events are on all nodes that were connected to it throughout.
+    /// Checks that the caller's events are on all nodes that were connected to it throughout. A
+    /// stream that has failed is no excuse, as long as its link has lasted.
     fn check_barrier(&mut self, caller: usize, barrier: &Barrier) {
         self.totals.count("barriers passed");
         let ambiguous = &barrier.ambiguous | &self.ambiguous_nodes();
         let has_lasted = |a: usize, b: usize| {
-            let since = self.linked_since(a, b);
-            since.is_some_and(|time| time + LINK_AGE_MIN <= barrier.started)
-                && !ambiguous.contains(&a)
-                && !ambiguous.contains(&b)
+            let is_kept = |a, b| {
+                let before = barrier.links.get(&(a, b));
+                before.is_some() && before.copied() == self.link_id(a, b)
+            };
+            is_kept(a, b) && is_kept(b, a) && !ambiguous.contains(&a) && !ambiguous.contains(&b)
         };
 
         for node in self.reachable(caller, has_lasted) {
@@ -122,6 +126,23 @@ impl Simulation {
                 }
             }
         }
+    }
+
+    fn established_links(&self) -> BTreeMap<(usize, usize), u64> {
+        let nodes = 0..self.machines.len();
+        let pairs = nodes
+            .clone()
+            .flat_map(|a| nodes.clone().map(move |b| (a, b)));
+        let with_id = |(a, b)| {
+            let is_established = self.linked_since(a, b)? + LINK_AGE_MIN <= self.now();
+            is_established.then_some(((a, b), self.link_id(a, b)?))
+        };
+        pairs.filter_map(with_id).collect()
+    }
+
+    fn link_id(&self, from: usize, to: usize) -> Option<u64> {
+        let links = &self.machines[from].process.as_ref()?.links;
+        Some(links.get(&self.machines[to].files.peer)?.id)
     }
 
     fn ambiguous_nodes(&self) -> BTreeSet<usize> {

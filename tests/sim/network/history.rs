@@ -39,6 +39,8 @@ pub struct Faults {
     pub lost_dials: u64,
     pub failed_tasks: u64,
     pub failed_saves: u64,
+    /// Requests and replies of barriers that are lost along with their stream.
+    pub lost_barrier_messages: u64,
     /// Streams without polls, like those to an earlier version.
     pub earlier_streams: u64,
     /// See [`PlantedBug::ConfirmWhileFenced`](super::PlantedBug::ConfirmWhileFenced).
@@ -59,6 +61,7 @@ impl Faults {
             lost_dials: random.pick(&[0, 5, 20]),
             failed_tasks: random.pick(&[0, 0, 1, 5]),
             failed_saves: random.pick(&[0, 5, 30]),
+            lost_barrier_messages: 0,
             earlier_streams: 10,
             confirms_while_fenced: false,
             offers: OfferFaults::NONE,
@@ -133,6 +136,7 @@ impl Simulation {
         self.faults.lost_dials = 0;
         self.faults.failed_tasks = 0;
         self.faults.failed_saves = 0;
+        self.faults.lost_barrier_messages = 0;
         self.faults.offers.end();
 
         for node in 0..self.machines.len() {

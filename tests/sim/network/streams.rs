@@ -16,6 +16,7 @@ use consilience::net::proto::{
     Comparison, ConnectionId, ControlLevel, Input, OfferReceiver, OfferSender, OfferUpdate, Polled,
     PullResult, Pulled, Tracker, Transfer,
 };
+use consilience::process::Arrivals;
 use consilience::writer::Journal;
 use consilience_crdt::model::{SpaceName, Versions};
 use consilience_crdt::replica::Outcome;
@@ -94,6 +95,8 @@ pub struct Served {
 /// The outbound stream to a neighbor, and the work that is queued for it.
 #[derive(Default)]
 pub struct Link {
+    /// Identifies the link, which outlasts its streams.
+    pub id: u64,
     stream: Option<Stream>,
     /// When the peer confirmed the stream.
     opened: Option<Duration>,
@@ -122,7 +125,11 @@ impl Link {
 
 impl Simulation {
     pub(super) fn open_link(&mut self, node: usize, peer: PeerId) {
-        self.process(node).links.insert(peer, Link::default());
+        let link = Link {
+            id: self.new_id(),
+            ..Link::default()
+        };
+        self.process(node).links.insert(peer, link);
         self.set_link_timer(node, peer, Duration::ZERO);
     }
 
@@ -260,12 +267,16 @@ impl Simulation {
             Frame::Changed(changed) if is_outbound => self.end_poll(node, peer, changed),
             Frame::Events(space, delta) if is_outbound => {
                 self.set_link_timer(node, peer, PULL_TIMEOUT);
+                let mut arrivals = Arrivals::default();
+                arrivals.pull_events =
+                    delta.new_events(&self.machines[node].store.versions(&space));
                 self.apply(node, &space, &delta, Source::Other);
                 let transfer = Transfer {
                     received: EVENT_BYTES * delta.event_count(),
-                    is_catching_up: false,
+                    ..Transfer::default()
                 };
                 self.handle(node, Input::Transferred(peer, transfer));
+                self.handle(node, Input::Arrived(peer, arrivals));
             }
             Frame::Events(_, delta) => self.count_discarded(&delta),
             Frame::Answers(answers) if is_outbound => {
@@ -507,6 +518,9 @@ impl Simulation {
         link.running = work.clone().map(|work| (work, now));
 
         for message in messages {
+            if self.loses(&message) {
+                return self.fail_outbound(node, peer);
+            }
             self.send_frame(node, stream, Frame::Control(message));
         }
         let frame = match work {
@@ -519,6 +533,16 @@ impl Simulation {
         };
         self.send_frame(node, stream, frame);
         self.set_link_timer(node, peer, PULL_TIMEOUT);
+    }
+
+    /// Decides whether a stream fails just before it would carry the message of a barrier.
+    fn loses(&mut self, message: &ControlMessage) -> bool {
+        let is_of_barrier = matches!(
+            message,
+            ControlMessage::BarrierRequest { .. } | ControlMessage::BarrierReply { .. }
+        );
+        let percent = self.faults.lost_barrier_messages;
+        is_of_barrier && percent > 0 && self.injects(percent, "barrier messages lost")
     }
 
     fn start_pull(&mut self, node: usize, peer: PeerId, space: SpaceName) -> (SpaceName, Versions) {

@@ -1,5 +1,6 @@
 //! Counts the bytes that nodes receive, in workloads without random faults.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use consilience_crdt::model::{Actor, SpaceName};
@@ -52,6 +53,16 @@ pub enum Workload {
     SignUp {
         /// The number of spaces with events.
         spaces: usize,
+    },
+    /// One node of two imports what their link can carry in `download`. After `delay`, another
+    /// space gets a write that gossip does not deliver.
+    BesideImport {
+        /// The time that the import needs.
+        download: Duration,
+        /// The time from the import to the write.
+        delay: Duration,
+        /// Whether that write creates the space.
+        is_new: bool,
     },
     /// A node returns, and lacks what one link can carry in `download`.
     LongSync {
@@ -134,6 +145,9 @@ impl Simulation {
         if let Workload::SignUp { spaces } = workload {
             self.create_tenants(spaces, 0)?;
         }
+        if let Workload::BesideImport { is_new: false, .. } = workload {
+            self.create_tenants(1, 0)?;
+        }
         self.advance(SETTLE)?;
         self.cost = Cost::default();
         let earlier_visits = self.visits();
@@ -155,6 +169,16 @@ impl Simulation {
             }
             Workload::SignUp { spaces } => {
                 space = tenant(spaces);
+                self.write(FOUNDER, space.clone());
+            }
+            Workload::BesideImport {
+                download, delay, ..
+            } => {
+                self.faults.lost_gossip = 100;
+                self.add_events(FOUNDER..FOUNDER + 1, &space, download);
+                self.write(FOUNDER, space);
+                self.advance(delay)?;
+                space = tenant(0);
                 self.write(FOUNDER, space.clone());
             }
             Workload::LongSync {
@@ -226,19 +250,24 @@ impl Simulation {
             self.advance(STEP)?;
         }
 
-        let actor = Actor(self.new_id());
-        let events = download.as_millis() / FRAME_TIME.as_millis() * u128::from(FRAME_EVENTS);
-        for machine in &mut self.machines[..last] {
-            let replica = machine.store.create(space.clone());
-            for _ in 0..events {
-                replica.write(actor);
-            }
-        }
+        self.add_events(0..last, space, download);
         for machine in &mut self.machines[..slow_peers] {
             machine.frame_time *= SLOW_FACTOR;
         }
         self.start(last);
         Ok(())
+    }
+
+    /// Gives these nodes the same new events, as many as a link can carry in `download`.
+    fn add_events(&mut self, nodes: Range<usize>, space: &SpaceName, download: Duration) {
+        let actor = Actor(self.new_id());
+        let events = download.as_millis() / FRAME_TIME.as_millis() * u128::from(FRAME_EVENTS);
+        for machine in &mut self.machines[nodes] {
+            let replica = machine.store.create(space.clone());
+            for _ in 0..events {
+                replica.write(actor);
+            }
+        }
     }
 
     fn all_agree_on(&self, space: &SpaceName) -> bool {

@@ -167,6 +167,10 @@ impl CatchUpClient {
         peer: &mut Peer,
     ) -> Result<Next> {
         let is_last = response.is_last();
+        // A repair starts from nothing, and every catch-up has its own last step.
+        let is_reusable =
+            self.repair.is_none() && !matches!(self.requested, PendingRequest::Versions);
+        let log_end = replica.storage.log_end();
         match (&mut self.requested, response) {
             (_, Response::States(pieces)) => self.states(replica, &pieces, 0, peer)?,
             (
@@ -227,6 +231,7 @@ impl CatchUpClient {
             _ => return Err(UNEXPECTED),
         }
 
+        peer.has_fetched |= is_reusable && replica.storage.log_end() > log_end;
         if is_last {
             self.next_request(replica, peer)
         } else {

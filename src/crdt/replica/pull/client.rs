@@ -143,6 +143,12 @@ impl Client {
         std::mem::take(&mut self.peer.fetched_patterns)
     }
 
+    /// Returns whether a catch-up has stored states or contents since the last call, which the next
+    /// catch-up need not fetch again if this one is interrupted.
+    pub fn take_has_fetched(&mut self) -> bool {
+        std::mem::take(&mut self.peer.has_fetched)
+    }
+
     /// Starts a pull, if none is in progress.
     pub fn pull(&mut self, replica: &AnyReplica) -> Result<Next> {
         replica.check_generation(&mut self.generation)?;

@@ -29,6 +29,8 @@ pub(super) struct Peer {
     pub new_events: u64,
     /// The fetched states of committed catch-ups, until the caller takes the count.
     pub fetched_patterns: u64,
+    /// Whether a catch-up has stored something that the next one reuses, until the caller asks.
+    pub has_fetched: bool,
 }
 
 impl Peer {

@@ -32,6 +32,8 @@ pub enum Safeguard {
     RestartStreams,
     /// A long pull ends when another one takes over. Otherwise both would download the same events.
     PreemptPulls,
+    /// A long pull lets other spaces use its link. Otherwise they would wait until it has ended.
+    YieldLinks,
     /// A neighbor's list of spaces counts only once it is complete. Otherwise a first sync could
     /// end after the first page.
     AwaitCompleteOffers,

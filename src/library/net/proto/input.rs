@@ -240,6 +240,10 @@ pub struct Transfer {
     pub received: u64,
     /// Whether the stream runs the one catch-up that a node allows at a time.
     pub is_catching_up: bool,
+    /// Whether that catch-up is in its last step, which cannot be resumed.
+    pub is_finishing: bool,
+    /// Whether that catch-up has stored something that the next one would reuse.
+    pub has_fetched: bool,
 }
 
 /// Pulls of one batch that have ended.

@@ -348,6 +348,9 @@ impl State {
                 if let Some(peer) = peers.get_mut(&peer) {
                     peer.arrivals += arrivals;
                 }
+                if arrivals.pull_events > 0 {
+                    node.spaces.on_pull_progress(peer, cx);
+                }
             }
             Input::GossipGap(peer, space) | Input::GossipDropped(peer, space) => {
                 node.spaces.request_pull(peer, &space, cx.now.instant);

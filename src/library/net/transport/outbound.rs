@@ -266,6 +266,8 @@ impl Puller {
             return Ok(());
         }
         let mut requests = pulls.iter().flat_map(Pull::requests);
+        let is_finish = |request: &Request| matches!(request, Request::Finish { .. });
+        self.activity.set_finishing(requests.clone().any(is_finish));
         let compares = requests.any(|request| {
             request.compares_versions() || matches!(request, Request::Compare { .. })
         });
@@ -275,7 +277,14 @@ impl Puller {
         if let Err(fault) = self.exchange(&mut pulls, &mut responses).await {
             // On a slow link, the answer to a batch can take longer than a turn.
             if matches!(fault, Fault::Connection(_)) && !responses.is_empty() {
-                apply(&self.channel.shared, self.peer, pulls, responses).await?;
+                apply(
+                    &self.channel.shared,
+                    self.peer,
+                    &self.activity,
+                    pulls,
+                    responses,
+                )
+                .await?;
             }
             return Err(fault);
         }
@@ -284,7 +293,14 @@ impl Puller {
         }
 
         let unanswered = pulls.split_off(responses.len());
-        let mut pulls = apply(&self.channel.shared, self.peer, pulls, responses).await?;
+        let mut pulls = apply(
+            &self.channel.shared,
+            self.peer,
+            &self.activity,
+            pulls,
+            responses,
+        )
+        .await?;
         let mut unfinished = pulls.pop_if(|last| last.next == Next::Wait);
         if pulls.iter().any(|pull| pull.next == Next::Wait) {
             return Err(invalid_answer());
@@ -407,7 +423,7 @@ impl Puller {
     /// decodes and verifies the next frames while the writer thread commits the earlier ones.
     async fn receive_more(&mut self, pull: Pull) -> Result<Vec<Pull>, Fault> {
         let shared = self.channel.shared.clone();
-        let peer = self.peer;
+        let (peer, activity) = (self.peer, self.activity.clone());
         // `Shared::decoded_frames` bounds the queue.
         let (sender, mut queue) = mpsc::unbounded_channel();
 
@@ -428,7 +444,7 @@ impl Puller {
             let mut pulls = vec![pull];
             let mut group = Vec::new();
             while queue.recv_many(&mut group, DECODED_FRAMES_MAX).await > 0 {
-                pulls = apply(&shared, peer, pulls, vec![take(&mut group)]).await?;
+                pulls = apply(&shared, peer, &activity, pulls, vec![take(&mut group)]).await?;
             }
             Ok::<_, Fault>(pulls)
         };
@@ -489,6 +505,7 @@ impl Puller {
 async fn apply(
     shared: &Shared,
     peer: PeerId,
+    activity: &Activity,
     mut pulls: Vec<Pull>,
     responses: Vec<Vec<Received>>,
 ) -> Result<Vec<Pull>, Fault> {
@@ -510,5 +527,11 @@ async fn apply(
         unreported.add(peer, arrivals);
         result
     };
-    shared.run_then(job, count).await?
+    let mut pulls: Vec<Pull> = shared.run_then(job, count).await??;
+    for pull in &mut pulls {
+        if pull.client.take_has_fetched() {
+            activity.on_fetched();
+        }
+    }
+    Ok(pulls)
 }

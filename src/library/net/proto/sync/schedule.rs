@@ -185,6 +185,23 @@ impl Schedule {
         self.turns.on_transferred(peer, transfer, now)
     }
 
+    /// Call this when a pull from `peer` has stored something. Returns whether its batch must be
+    /// aborted for other spaces. The `draining` spaces are not pulled.
+    pub fn on_stored(
+        &mut self,
+        peer: PeerId,
+        draining: &BTreeSet<SpaceName>,
+        now: Instant,
+    ) -> bool {
+        let Some(session) = self.sessions.get(&peer) else {
+            return false;
+        };
+        let waiting = session
+            .starved(now)
+            .filter(|space| !draining.contains(*space));
+        self.turns.on_stored(peer, waiting, now)
+    }
+
     /// Records the results of pulls, and returns the neighbors whose batches must be aborted.
     /// `random` supplies the jitter for retries.
     pub fn on_pulled(&mut self, pulled: &Pulled, now: Instant, random: u32) -> Vec<PeerId> {

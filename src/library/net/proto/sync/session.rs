@@ -243,6 +243,19 @@ impl Session {
         first.and_then(|(_, pending)| pending.next_pull()).or(poll)
     }
 
+    /// The spaces that are new or are known to lack events, and whose pulls have been waiting for
+    /// longer than gossip takes. Leaves out those that the last pull could not help.
+    pub fn starved(&self, now: Instant) -> impl Iterator<Item = &SpaceName> {
+        let is_starved = move |pending: &Pending| {
+            (!pending.progress.was_pulled() || pending.progress.is_missing_events())
+                && matches!(pending.next_pull(), Some(due) if due + CHANGE_DELAY <= now)
+                && pending.failures == 0
+                && pending.quarantine.is_none()
+        };
+        let due = self.pending.due(now);
+        due.filter_map(move |(space, pending)| is_starved(pending).then_some(space))
+    }
+
     /// Returns whether a poll is due. If so, the caller must start it.
     pub fn start_poll(&mut self) -> bool {
         if self.is_polling {
@@ -391,7 +404,7 @@ impl Session {
         }
     }
 
-    /// Puts a preempted pull behind those of the other neighbors.
+    /// Puts an aborted pull behind those of the other neighbors and spaces.
     pub fn on_preempted(&mut self, space: &SpaceName, now: Instant) {
         self.running.remove(space);
         self.unsettle(space, |pending| {

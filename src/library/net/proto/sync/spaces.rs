@@ -392,6 +392,20 @@ impl Spaces {
             self.schedule.on_transferred(peer, transfer, cx.now.instant),
             cx,
         );
+        if transfer.has_fetched {
+            self.on_pull_progress(peer, cx);
+        }
+    }
+
+    /// Call this when a pull from `peer` has stored events or the states of patterns.
+    pub fn on_pull_progress(&mut self, peer: PeerId, cx: &mut Context) {
+        if cx.is_enabled(Safeguard::YieldLinks)
+            && self
+                .schedule
+                .on_stored(peer, &self.draining, cx.now.instant)
+        {
+            cx.network(Action::AbortPull(peer));
+        }
     }
 
     pub fn on_pulled(&mut self, pulled: &Pulled, cluster: &mut Cluster, cx: &mut Context) {

@@ -8,12 +8,18 @@
 //!
 //! A node runs one catch-up at a time. A pull that ends as busy preempts a catch-up whose turn is
 //! over.
+//!
+//! A link runs one batch at a time, so spaces take turns on it too. A long pull whose turn is over
+//! **yields** to a space that is new or is known to lack events. It does so right after it has
+//! stored something, so every turn makes progress, however slow the link is. A space that has
+//! yielded cannot make another one yield, or two long pulls would keep interrupting each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use consilience_crdt::model::SpaceName;
 use consilience_crdt::replica::Outcome;
+use itertools::Itertools;
 use libp2p::PeerId;
 
 use crate::net::proto::input::{PullResult, Transfer};
@@ -37,6 +43,8 @@ pub struct Turns {
     batches: BTreeMap<PeerId, Batch>,
     /// The neighbors that were preempted, and have not completed a pull of the space since.
     preempted: BTreeMap<SpaceName, BTreeMap<PeerId, Preempted>>,
+    /// The pulls that have yielded their link, and have not been completed since.
+    yielded: BTreeSet<(PeerId, SpaceName)>,
 }
 
 struct Batch {
@@ -46,10 +54,23 @@ struct Batch {
     /// Those of them that a newer, long batch has taken over.
     superseded: BTreeSet<SpaceName>,
     started: Instant,
+    /// When it first stored something. Its turn on the link begins then, so that the work of
+    /// resuming a pull does not use up the turn.
+    first_stored: Option<Instant>,
     last_transfer: Instant,
     received: u64,
     is_catching_up: bool,
-    is_preempted: bool,
+    is_finishing: bool,
+    abort: Option<Abort>,
+}
+
+/// Why a batch is being aborted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Abort {
+    /// Another neighbor takes over.
+    Preempted,
+    /// Other spaces need the link.
+    Yielded,
 }
 
 #[derive(Default)]
@@ -89,10 +110,12 @@ impl Turns {
             spaces: spaces.iter().cloned().collect(),
             superseded: BTreeSet::new(),
             started: now,
+            first_stored: None,
             last_transfer: now,
             received: 0,
             is_catching_up: false,
-            is_preempted: false,
+            is_finishing: false,
+            abort: None,
         };
         let running = self.batches.insert(peer, batch);
         debug_assert!(running.is_none(), "a link runs one batch at a time");
@@ -112,6 +135,7 @@ impl Turns {
         batch.received += transfer.received;
         batch.last_transfer = now;
         batch.is_catching_up = transfer.is_catching_up;
+        batch.is_finishing = transfer.is_finishing;
         if was_long || !batch.is_long() {
             return Vec::new();
         }
@@ -145,7 +169,45 @@ impl Turns {
         self.preempt(is_overdue, now)
     }
 
-    /// Records the result of a pull. Returns whether it has only failed because it was preempted.
+    /// Call this when a pull from `peer` has stored something. `waiting` are the spaces that are
+    /// new or lack events, and need that link. Returns whether the batch must be aborted.
+    pub fn on_stored<'a>(
+        &mut self,
+        peer: PeerId,
+        mut waiting: impl Iterator<Item = &'a SpaceName>,
+        now: Instant,
+    ) -> bool {
+        let Some(batch) = self.batches.get_mut(&peer) else {
+            return false;
+        };
+        let first_stored = *batch.first_stored.get_or_insert(now);
+
+        let batch = &self.batches[&peer];
+        // A catch-up would have to repeat all of its last step.
+        let may_yield = batch.abort.is_none()
+            && batch.is_long()
+            && !batch.is_finishing
+            && first_stored + TURN <= now;
+        let may_go_first = |space: &SpaceName| {
+            !batch.spaces.contains(space)
+                && !self.yielded.contains(&(peer, space.clone()))
+                && self.may_start(space, now)
+        };
+        if !may_yield || !waiting.any(may_go_first) {
+            return false;
+        }
+
+        tracing::debug!(%peer, "interrupting a long pull for other spaces");
+        // Of several unfinished pulls, it is not known which one is long.
+        if let Ok(space) = batch.spaces.iter().exactly_one() {
+            self.yielded.insert((peer, space.clone()));
+        }
+        let abort = |batch: &mut Batch| batch.abort = Some(Abort::Yielded);
+        self.batches.entry(peer).and_modify(abort);
+        true
+    }
+
+    /// Records the result of a pull. Returns whether it has only failed because it was aborted.
     pub fn on_ended(
         &mut self,
         peer: PeerId,
@@ -156,7 +218,7 @@ impl Turns {
         let Some(batch) = self.batches.get_mut(&peer) else {
             return false;
         };
-        let is_preempted = batch.is_preempted && result == PullResult::Failed;
+        let abort = batch.abort.filter(|_| result == PullResult::Failed);
         let rate = batch.rate(now);
         batch.spaces.remove(space);
         batch.superseded.remove(space);
@@ -164,22 +226,23 @@ impl Turns {
             self.batches.remove(&peer);
         }
 
-        if is_preempted {
-            let peers = self.preempted.entry(space.clone()).or_default();
-            let preempted = peers.entry(peer).or_default();
-            preempted.times += 1;
-            preempted.rate = rate;
-        } else if !matches!(
-            result,
-            PullResult::Deferred | PullResult::Ended(Outcome::Busy)
-        ) {
-            self.forget(&peer, space);
+        match (abort, result) {
+            (Some(Abort::Preempted), _) => {
+                let peers = self.preempted.entry(space.clone()).or_default();
+                let preempted = peers.entry(peer).or_default();
+                preempted.times += 1;
+                preempted.rate = rate;
+            }
+            (Some(Abort::Yielded), _)
+            | (None, PullResult::Deferred | PullResult::Ended(Outcome::Busy)) => {}
+            (None, _) => self.forget(&peer, space),
         }
-        is_preempted
+        abort.is_some()
     }
 
     pub fn on_disconnected(&mut self, peer: &PeerId) {
         self.batches.remove(peer);
+        self.yielded.retain(|(other, _)| other != peer);
         self.preempted.retain(|_, peers| {
             peers.remove(peer);
             !peers.is_empty()
@@ -188,6 +251,7 @@ impl Turns {
 
     /// Forgets the earlier turns of a neighbor in a space.
     pub fn forget(&mut self, peer: &PeerId, space: &SpaceName) {
+        self.yielded.remove(&(*peer, space.clone()));
         if let Some(peers) = self.preempted.get_mut(space) {
             peers.remove(peer);
             if peers.is_empty() {
@@ -201,7 +265,10 @@ impl Turns {
         is_selected: impl Fn(&Self, &Batch) -> bool,
         now: Instant,
     ) -> Vec<PeerId> {
-        let running = self.batches.iter().filter(|(_, batch)| !batch.is_preempted);
+        let running = self
+            .batches
+            .iter()
+            .filter(|(_, batch)| batch.abort.is_none());
         let selected = running.filter(|(_, batch)| is_selected(self, batch));
         let peers: Vec<_> = selected.map(|(peer, _)| *peer).collect();
         for peer in &peers {
@@ -209,7 +276,7 @@ impl Turns {
                 tracing::debug!(%peer, bytes_per_second = batch.rate(now), "preempting a pull");
                 debug_assert!(batch.is_long() || batch.is_catching_up);
                 debug_assert!(batch.superseded.is_subset(&batch.spaces));
-                batch.is_preempted = true;
+                batch.abort = Some(Abort::Preempted);
             }
         }
         peers

@@ -13,11 +13,22 @@ pub struct Activity {
     has_transferred: AtomicBool,
     received: AtomicU64,
     is_catching_up: AtomicBool,
+    is_finishing: AtomicBool,
+    has_fetched: AtomicBool,
 }
 
 impl Activity {
     pub fn set_catching_up(&self, is_catching_up: bool) {
         self.is_catching_up.store(is_catching_up, Ordering::Relaxed);
+    }
+
+    pub fn set_finishing(&self, is_finishing: bool) {
+        self.is_finishing.store(is_finishing, Ordering::Relaxed);
+    }
+
+    /// Records that a catch-up has stored something that the next one would reuse.
+    pub fn on_fetched(&self) {
+        self.has_fetched.store(true, Ordering::Relaxed);
     }
 
     /// Returns `None` if no byte has moved since the last call.
@@ -28,6 +39,8 @@ impl Activity {
         Some(Transfer {
             received: self.received.swap(0, Ordering::Relaxed),
             is_catching_up: self.is_catching_up.load(Ordering::Relaxed),
+            is_finishing: self.is_finishing.load(Ordering::Relaxed),
+            has_fetched: self.has_fetched.swap(false, Ordering::Relaxed),
         })
     }
 }

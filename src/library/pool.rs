@@ -232,7 +232,8 @@ mod tests {
         drop(running);
         release.send(()).unwrap();
         third.await;
-        assert_eq!(Vec::from_iter(log.try_iter()), ["end", "second", "third"]);
+        let order: Vec<_> = log.try_iter().collect();
+        assert_eq!(order, ["end", "second", "third"]);
     }
 
     #[tokio::test]

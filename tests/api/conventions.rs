@@ -55,6 +55,6 @@ fn beliefs_can_be_iterated_by_reference() {
     let beliefs = space.current_beliefs().unwrap();
     let summaries = space.inspect().belief_summaries().unwrap();
 
-    let pairs = Vec::from_iter(std::iter::zip(&*beliefs, &*summaries));
+    let pairs: Vec<_> = std::iter::zip(&*beliefs, &*summaries).collect();
     assert_eq!((pairs.len(), pairs[0].1.id()), (1, "tea"));
 }

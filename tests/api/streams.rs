@@ -126,12 +126,12 @@ async fn a_cancelled_poll_loses_no_change() {
     for (round, reader) in spaces.iter().enumerate() {
         let mut stream = from_now(reader);
         let mut missing: BTreeSet<_> = (0..100).map(|number| format!("{round}-{number}")).collect();
-        let (writer, ids) = (spaces[0].clone(), missing.clone());
-        let write = move || {
-            ids.iter()
-                .for_each(|id| _ = writer.cite(id, ["e"]).unwrap())
-        };
-        let writes = tokio::spawn(unblock(write));
+        let (space, ids) = (spaces[0].clone(), missing.clone());
+        let writes = tokio::spawn(unblock(move || {
+            for id in &ids {
+                space.cite(id, ["e"]).unwrap();
+            }
+        }));
 
         let mut cancellations = 0;
         let receive = async {

@@ -87,7 +87,8 @@ impl Sentinel {
         if !edit.removed.is_empty()
             || self.markers + added.markers != edit.episode_count
             || !added.exemptions.is_empty()
-            || !(has_all_hints(self) && has_all_hints(&added))
+            || !has_all_hints(self)
+            || !has_all_hints(&added)
         {
             return None;
         }

@@ -59,7 +59,7 @@ type Reading = Pin<Box<dyn Future<Output = (Watch, Result<Found>)> + Send + Sync
 
 /// The result of a read.
 enum Found {
-    Change(Change),
+    Change(Box<Change>),
     /// There is no change until this listener is woken.
     Nothing(EventListener),
     /// There was no change, but nothing would tell of one that has arrived since.
@@ -100,7 +100,7 @@ impl Watch {
     fn read(&mut self) -> Result<Found> {
         let listener = self.space.store.access().subscribe(&self.space.name)?;
         if let Some(change) = self.next_within(Duration::ZERO)? {
-            return Ok(Found::Change(change));
+            return Ok(Found::Change(Box::new(change)));
         }
 
         match (listener, self.cursor) {
@@ -197,7 +197,7 @@ impl Stream for WatchStream {
                     match found {
                         Ok(Found::Change(change)) => {
                             self.resume(watch);
-                            return Poll::Ready(Some(Ok(change)));
+                            return Poll::Ready(Some(Ok(*change)));
                         }
                         Ok(Found::Nothing(listener)) => self.wait(watch, listener),
                         Ok(Found::ReadAgain) => self.resume(watch),

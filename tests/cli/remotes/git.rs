@@ -215,3 +215,36 @@ fn single_writes_keep_the_ref_below_three_times_a_dump() {
     println!("{writes} writes: {reachable} reachable bytes, and a dump of {dump}");
     assert!(reachable <= 3 * dump);
 }
+
+#[test]
+#[ignore = "slow, but part of .ci/run"]
+fn one_write_does_not_push_the_names_of_all_files() {
+    const TENANTS: usize = 300;
+    let world = World::new();
+    let laptop = world.machine("laptop");
+    let store = consilience::Store::open(&laptop.store).unwrap();
+    for tenant in 0..TENANTS {
+        let space = store.space(format!("tenant-{tenant}")).unwrap();
+        space.cite("tea", ["chat"]).unwrap();
+    }
+    drop(store);
+
+    // In place of ssh, this runs git's server here, and records what it receives.
+    let sent = world.path().join("sent");
+    let ssh = format!(r#"f() {{ tee -a '{}' | sh -c "$2"; }}; f"#, sent.display());
+    let bytes_sent_by = |line: &str| {
+        fs::write(&sent, "").unwrap();
+        let mut command = laptop.command(line);
+        command.envs([("GIT_SSH_COMMAND", &*ssh), ("GIT_SSH_VARIANT", "simple")]);
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        fs::read(&sent).unwrap().len()
+    };
+    let url = format!("ssh://git.example.invalid{}", world.repository.0.display());
+    assert!(bytes_sent_by(&format!("remote add {url} --yes")) > 100 * TENANTS);
+
+    laptop.ok("--space tenant-1 cite tea mail");
+    // A name alone takes more than 30 bytes.
+    let bytes = bytes_sent_by("sync");
+    assert!((200..15 * TENANTS).contains(&bytes), "{bytes} bytes");
+}

@@ -260,7 +260,16 @@ impl<'a> GitRemote<'a> {
     /// After a refusal, the history must double before the next attempt.
     fn is_history_too_large(&self, repository: &Repository, commit: &str) -> Result<bool> {
         let kept = self.checkout.size()?.max(repository.refused_size());
-        Ok(repository.reachable_size(commit)? > kept.saturating_add(kept.max(HISTORY_MIN)))
+        let history = kept.max(HISTORY_MIN);
+        let limit = kept.saturating_add(history);
+        if repository.reachable_size(commit)? <= limit {
+            return Ok(false);
+        }
+
+        // New commits have their whole trees in the cache, although only deltas were sent. The
+        // lower limit keeps the next commits from repacking again.
+        repository.repack()?;
+        Ok(repository.reachable_size(commit)? > limit - history / 4)
     }
 }
 

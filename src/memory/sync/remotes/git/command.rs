@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use itertools::Itertools;
 
 use super::failure::{Cause, Failure};
+use super::tree::{ENTRIES_MAX, LISTED_BYTES_MAX};
 use crate::error::{Context, Error, ErrorKind, Result, require};
 use crate::platform::child::{kill_with_descendants, without_terminal};
 use crate::platform::owner::run_as_owner_of;
@@ -29,8 +30,10 @@ const VERSION_MIN: (u32, u32) = (2, 31);
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Any command is killed after this long.
 const TOTAL_TIMEOUT: Duration = Duration::from_mins(30);
-/// The most text that a command may print, in bytes.
-const TEXT_MAX: u64 = 16 * 1024 * 1024;
+/// The most text that a command may print, in bytes. The longest is the listing of a full remote.
+const TEXT_MAX: u64 = (ENTRIES_MAX * LISTED_BYTES_MAX) as u64;
+/// The most bytes of progress reports and other messages.
+const STDERR_MAX: u64 = 16 * 1024 * 1024;
 /// How much of the end of stderr is searched for the cause of a failure, in bytes.
 const STDERR_TAIL: u64 = 4096;
 
@@ -61,7 +64,8 @@ const CONFIGURATION: [&str; 11] = [
     "core.hooksPath=/dev/null",
     // Encrypted files do not compress.
     "core.compression=0",
-    "pack.window=0",
+    // A tree lists the files of all spaces, so it must travel as a delta. This is git's default.
+    "pack.window=10",
     // With all objects in packs and no reflog, one `repack` deletes everything that is unreachable.
     "fetch.unpackLimit=1",
     "fastimport.unpackLimit=0",
@@ -274,7 +278,7 @@ impl Git<'_> {
                 break "timed out: the server does not respond, or the login waits for an answer";
             } else if start.elapsed() > TOTAL_TIMEOUT {
                 break "timed out: git takes too long";
-            } else if printed > TEXT_MAX {
+            } else if printed > STDERR_MAX {
                 break "the server sends too many messages";
             }
 

@@ -15,6 +15,7 @@ use super::command::{CACHE, Git, read_text};
 use super::failure::Cause;
 use super::tree::{Blob, PART_MAX, Tree};
 use crate::error::{Context, Error, ErrorKind, Result, ensure};
+use crate::support::state_files::ensure_directory;
 
 /// The only lasting ref. It tells the server what a fetch can leave out.
 const LOCAL_REF: &str = "refs/tip";
@@ -28,6 +29,8 @@ const MESSAGE: &str = "sync [skip ci]\n";
 const PRUNED: &str = "pruned";
 /// A file with the size that the history had when the server last refused to replace it.
 const REFUSED: &str = "refused";
+/// Keeps git from searching for deltas between encrypted files, or between their parts.
+const ATTRIBUTES: &str = "*.consilience -delta\n*.consilience/* -delta\n";
 /// Each commit and fetch adds a pack of two or three files, and many packs make git slow.
 const PACK_FILES_MAX: usize = 128;
 
@@ -257,8 +260,15 @@ impl<'a> Repository<'a> {
             }
         }
         self.git.local(&["update-ref", LOCAL_REF, tip])?;
-        self.git.local(&["repack", "-a", "-d", "-n", "-q"])?;
+        self.repack()?;
         Ok(fs::write(path.join(PRUNED), root)?)
+    }
+
+    /// Replaces all packs by one, which has only the reachable objects, and the trees as deltas.
+    pub fn repack(&self) -> Result<()> {
+        self.git
+            .local(&["repack", "-a", "-d", "-n", "-q"])
+            .map(drop)
     }
 
     /// Starts over with an empty repository, if this one may have caused `error`. Returns whether
@@ -291,10 +301,18 @@ impl<'a> Repository<'a> {
     }
 
     fn create_if_missing(&self) -> Result<()> {
-        if self.git.repository().exists() {
-            return Ok(());
+        if !self.git.repository().exists() {
+            self.create("sha1")?;
         }
-        self.create("sha1")
+
+        // The cache of an earlier version has no attributes.
+        let info = self.git.repository().join("info");
+        let path = info.join("attributes");
+        if !fs::read_to_string(&path).is_ok_and(|attributes| attributes == ATTRIBUTES) {
+            ensure_directory(&info)?;
+            fs::write(&path, ATTRIBUTES).context(path.display())?;
+        }
+        Ok(())
     }
 
     fn create(&self, hash: &str) -> Result<()> {

@@ -17,6 +17,11 @@ pub const PART_MAX: u64 = 32 * 1024 * 1024;
 /// The most bytes in a tree. A small repository can list one blob any number of times.
 const BYTES_MAX: u64 = 8 * 1024 * 1024 * 1024;
 const NAME_MAX: usize = 64;
+/// The most files in a tree: those of a full folder, and room for the announcements of keys.
+pub const ENTRIES_MAX: usize = FILES_MAX + 4096;
+/// The bytes of a file in the output of `ls-tree --long`, rounded up: a mode, a type, a SHA-256 id,
+/// a size and the longest name.
+pub const LISTED_BYTES_MAX: usize = 96 + NAME_MAX;
 const FILE_MODE: &str = "100644";
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -62,7 +67,7 @@ impl Tree {
         }
 
         let why = format!("the remote has more than {FILES_MAX} files or {BYTES_MAX} bytes");
-        ensure(tree.files.len() <= FILES_MAX && bytes <= BYTES_MAX, why)?;
+        ensure(tree.files.len() <= ENTRIES_MAX && bytes <= BYTES_MAX, why)?;
         Ok(tree)
     }
 
@@ -107,6 +112,14 @@ mod tests {
         assert_eq!(tree.files.keys().collect_vec(), ["a-b.consilience"]);
         assert_eq!(tree.entries()[0], "120000 a sym-link");
         assert_eq!(tree.entries()[5], "100644 f a-b.consilience/0001");
+    }
+
+    #[test]
+    fn the_longest_entry_fits_its_share_of_a_listing() {
+        let (id, name) = ("f".repeat(64), format!("a-{}", "b".repeat(NAME_MAX - 2)));
+        let entry = format!("{FILE_MODE} blob {id} {PART_MAX}\t{name}/0000\n");
+        assert!(Tree::parse(&entry).unwrap().files.contains_key(&name));
+        assert!(entry.len() <= LISTED_BYTES_MAX);
     }
 
     #[test]

@@ -12,6 +12,8 @@ mod descriptions;
 pub mod drops;
 mod dumps;
 mod errors;
+#[cfg(feature = "net")]
+mod exchanges;
 mod fields;
 mod format0;
 mod large_patterns;

@@ -7,10 +7,14 @@
 //! thread. Local spaces are never exchanged. A space that was dropped or is being dropped is
 //! skipped, and its files under the current key are left as they are.
 //!
+//! A process that has the store open learns from its journal which spaces have changed, and visits
+//! only those and the ones whose files have changed: see `exchange/baseline.rs`.
+//!
 //! A shared store uses a subdirectory, so that one folder can serve a personal store and several
 //! shared ones.
 
 mod announcements;
+mod baseline;
 mod folder;
 mod key;
 mod outcome;
@@ -26,10 +30,12 @@ mod sealed;
 pub mod sealed;
 mod shared;
 mod space;
+mod states;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs;
+use std::mem;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::Path;
 use std::sync::Arc;
@@ -39,6 +45,7 @@ use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant, SystemTime};
 
 use self::announcements::Standing;
+use self::baseline::{Baseline, Scope};
 #[doc(hidden)]
 pub use self::folder::FILES_MAX;
 use self::folder::{Folder, Name, Scan, SharedFile};
@@ -50,18 +57,19 @@ use consilience_crdt::model::{Digest, SpaceName};
 
 use self::protocol::{Erasures, provided};
 use self::space::SharedSpace;
+use self::states::{State, States};
 use crate::directory::{Heard, Source, with_denial};
 use crate::erasure::{self, Erasure, Progress};
 use crate::keys::record_exchange;
 use crate::process::Call;
-use crate::spaces::{Channel, SPACES_MAX, SavedSpaces};
-use crate::store::{self, Space, SpacePolicy, Store};
+use crate::spaces::{Channel, SPACES_MAX, SortedNames, SortedSpaces};
+use crate::store::{self, ChangedSpaces, Space, SpacePolicy, Store};
 use crate::tombstone::is_blank;
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
 /// How often the background thread polls the directory and the store for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Run an exchange at least this often, even without changes, so that obsolete files are deleted.
+/// All spaces are exchanged this often, even without changes, so that obsolete files are deleted.
 const IDLE_INTERVAL: Duration = Duration::from_secs(300);
 /// How often a running exchanger replaces the files of absent nodes that may hold erased data.
 const REPLACE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -90,13 +98,39 @@ pub struct Exchanger {
     store: Store,
     folder: Folder,
     /// The one space to exchange. The list is empty if its name is invalid.
-    space: Option<Vec<SpaceName>>,
+    space: Option<SortedNames>,
     filter: Option<SpaceFilter>,
-    saved: SavedSpaces,
+    saved: SortedSpaces,
     /// Takes the place of `saved` if the folder is a saved remote.
     remote_policy: Option<SpacePolicy>,
     /// When an exchange was last allowed to replace the files of other nodes.
     last_replacement: Option<Instant>,
+    /// The result of the last exchange, and the changes since.
+    baseline: Cached<Baseline>,
+    /// The input of the last digest, and the changes since.
+    states: Cached<States>,
+}
+
+/// A value that is derived from the store, and can be updated for the spaces that have changed.
+struct Cached<T> {
+    /// `None` at first, after an error, and after the settings have changed.
+    value: Option<T>,
+    changes: ChangedSpaces,
+}
+
+impl<T> Cached<T> {
+    fn new() -> Self {
+        Self {
+            value: None,
+            changes: ChangedSpaces::default(),
+        }
+    }
+
+    /// Takes the value, and the spaces that have changed since the last call. Returns `None` if
+    /// either is unknown.
+    fn take(&mut self, store: &Store) -> Option<(T, BTreeSet<SpaceName>)> {
+        self.value.take().zip(self.changes.read(store))
+    }
 }
 
 impl fmt::Debug for Exchanger {
@@ -136,11 +170,13 @@ impl Exchanger {
         Ok(Self {
             store: store.clone(),
             folder: Folder::new(path, key_file),
-            space: space.map(|name| Vec::from_iter(SpaceName::new(&name))),
+            space: space.map(|name| SortedNames::new(Vec::from_iter(SpaceName::new(&name)))),
             filter: None,
-            saved: SavedSpaces::default(),
+            saved: SortedSpaces::default(),
             remote_policy: None,
             last_replacement: None,
+            baseline: Cached::new(),
+            states: Cached::new(),
         })
     }
 
@@ -148,6 +184,7 @@ impl Exchanger {
     /// [settings](crate::Cluster::settings) are exchanged regardless.
     pub fn set_filter(&mut self, filter: Option<SpaceFilter>) {
         self.filter = filter;
+        self.clear_caches();
     }
 
     /// Declares that the folder is a saved remote, which gets the spaces that `policy` sends to
@@ -155,6 +192,9 @@ impl Exchanger {
     #[doc(hidden)]
     pub fn set_remote_policy(&mut self, policy: SpacePolicy) -> Result<()> {
         policy.check_known()?;
+        if !matches!(&self.remote_policy, Some(old) if old.has_rules_of(&policy)) {
+            self.clear_caches();
+        }
         self.remote_policy = Some(policy);
         Ok(())
     }
@@ -165,7 +205,9 @@ impl Exchanger {
     /// No file is then ever in transit, so the exchange waits for nothing. It deletes superseded
     /// files at once, whoever wrote them, and likewise the files that may hold erased data.
     pub fn set_atomic(&mut self) {
-        self.folder.is_atomic = true;
+        if !mem::replace(&mut self.folder.is_atomic, true) {
+            self.baseline.value = None;
+        }
     }
 
     /// Returns a digest of all that this store contributes to an exchange. While it is unchanged,
@@ -173,19 +215,47 @@ impl Exchanger {
     pub fn store_digest(&mut self) -> Result<Digest> {
         self.reload_settings()?;
 
-        let mut states = Vec::new();
-        for (name, space) in self.spaces()? {
-            // Omit a space that is being dropped, so that cancelling the drop changes the digest.
-            let state = self.store.check_not_dropping(&space.name);
-            let state = state.and_then(|()| space.call(Call::state_digest));
-            states.extend(unless_dropping(state)?.map(|state| (name, state)));
+        let (mut states, scope) = match self.states.take(&self.store) {
+            Some((states, changed)) if changed.is_empty() && states.dropping.is_empty() => {
+                return Ok(self.states.value.insert(states).digest);
+            }
+            Some((mut states, mut changed)) => {
+                changed.append(&mut states.dropping);
+                states.by_space.retain(|space, _| !changed.contains(space));
+                (states, Scope::Only(changed))
+            }
+            None => (States::default(), Scope::All),
+        };
+        for (name, space) in self.application_spaces(&scope)? {
+            let parts = states.by_space.entry(name.space.clone()).or_default();
+            match self.state_of(&space)? {
+                Some(state) => parts.push((name, state)),
+                None => _ = states.dropping.insert(name.space),
+            }
         }
 
+        let mut settings = None;
+        if let Some((name, space)) = self.settings_space(states.by_space.keys().next())? {
+            settings = self.state_of(&space)?.map(|state| (name, state));
+        }
+        let all: Vec<_> = states
+            .by_space
+            .values()
+            .flatten()
+            .chain(&settings)
+            .collect();
         let erasures = match self.store.call(&Call::view(erasure::space())) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             result => Some(result?.0),
         };
-        Ok(digest(&encode(&(self.folder.key_id(), states, erasures))))
+        states.digest = digest(&encode(&(self.folder.key_id(), all, erasures)));
+        Ok(self.states.value.insert(states).digest)
+    }
+
+    /// Returns `None` for a space that is being dropped.
+    fn state_of(&self, space: &Space) -> Result<Option<State>> {
+        let state = self.store.check_not_dropping(&space.name);
+        unless_dropping(state.and_then(|()| space.call(Call::state_digest)))
     }
 
     /// Returns a digest of the store and of the folder's listing. While it is unchanged, there is
@@ -212,7 +282,7 @@ impl Exchanger {
         self.reload_settings()?;
         let nothing = store::Versions::default();
         let mut count = 0;
-        for (_, space) in self.spaces()? {
+        for (_, space) in self.spaces(&Scope::All)? {
             let own = unless_dropping(space.replication().versions())?.unwrap_or_default();
             count += own.missing_in(sent.get(&space.name).unwrap_or(&nothing));
         }
@@ -240,7 +310,7 @@ impl Exchanger {
                     continue;
                 }
 
-                let result = state.and_then(|state| Ok((state, self.run()?)));
+                let result = state.and_then(|state| Ok((state, self.run_changed()?)));
                 if self.folder.stopped.load(Ordering::Relaxed) {
                     return;
                 }
@@ -282,11 +352,23 @@ impl Exchanger {
     /// Fails if the directory is unreadable or only holds files for another cluster key. If one
     /// space fails, the other spaces are still exchanged and the first error is returned.
     pub fn run(&mut self) -> Result<Exchanged> {
+        self.baseline.value = None;
+        self.run_changed()
+    }
+
+    /// Like [`Exchanger::run`], but may skip the spaces that have changed neither in the store nor
+    /// in the folder since this exchanger last ran. The outcome covers them all the same.
+    #[doc(hidden)]
+    pub fn run_changed(&mut self) -> Result<Exchanged> {
         let is_due = |last: Instant| last.elapsed() > REPLACE_INTERVAL;
         let may_replace_others = self.last_replacement.is_none_or(is_due);
         if may_replace_others {
             self.last_replacement = Some(Instant::now());
         }
+        let is_too_old = |baseline: &mut Baseline| baseline.began.elapsed() >= IDLE_INTERVAL;
+        self.baseline
+            .value
+            .take_if(|baseline| may_replace_others || is_too_old(baseline));
 
         let (mut outcome, progress) = self.run_once(may_replace_others)?;
         if let Some(directory) = self.store.access().folder()
@@ -304,6 +386,7 @@ impl Exchanger {
         // be replaced. Requests that remain pending are retried by the next exchange.
         self.store.erase_due()?;
         if self.erasure_progress(&self.erasures(Vec::new())?)? != progress {
+            self.baseline.value = None;
             let (second, _) = self.run_once(may_replace_others)?;
             outcome.received += second.received;
             outcome.written += second.written;
@@ -331,9 +414,11 @@ impl Exchanger {
         }
     }
 
-    /// Exchanges each space. Also returns the progress of the erasure requests at the start.
+    /// Exchanges the spaces that may have changed. Also returns the progress of the erasure
+    /// requests at the start, unless none of them concerns those spaces.
     fn run_once(&mut self, may_replace_others: bool) -> Result<(Exchanged, Vec<Progress>)> {
         self.prepare()?;
+        let previous = self.baseline.take(&self.store);
         self.folder.set_identity(self.store.incarnations()?);
         let scan = self.folder.read().map_err(|error| self.with_path(error))?;
 
@@ -348,9 +433,16 @@ impl Exchanger {
             }
             Standing::Foreign => return Err(self.with_path(other_cluster())),
         };
-        if let Some(cloned_at) = self.detect_clone(&scan)? {
+
+        let mut previous = previous.filter(|(baseline, _)| baseline.has_identity_of(&self.folder));
+        let mut scope = match &mut previous {
+            Some((baseline, changed)) => baseline.next_scope(mem::take(changed), &scan),
+            None => Scope::All,
+        };
+        if let Some(cloned_at) = self.detect_clone(&scan, &scope)? {
             self.store.maintenance().separate_from(Some(cloned_at))?;
             self.folder.set_identity(self.store.incarnations()?);
+            scope = Scope::All;
             let message =
                 "a copy of this store is also in use, so this store has taken a new identity";
             outcome
@@ -358,23 +450,85 @@ impl Exchanger {
                 .push(format!("{}: {message}", self.folder.path.display()));
         }
 
-        let spaces = self.spaces_including_remote(&scan, &mut outcome.problems)?;
-        let headers = scan.files().map(|shared| &shared.header);
+        let mut baseline = match (previous, &scope) {
+            (Some((baseline, _)), Scope::Only(_)) => baseline,
+            _ => Baseline::new(&self.folder, &scan),
+        };
+        baseline.add_to(&mut outcome);
+
+        let spaces = self.spaces_including_remote(&scan, &scope, &mut outcome.problems)?;
+        let requests = self.requests_for(&spaces, &scan, &scope)?;
+        let progress = self.erasure_progress(&requests)?;
+        let result = self.exchange_each(
+            spaces,
+            &scan,
+            (&requests, &progress),
+            may_replace_others,
+            &mut baseline,
+            &mut outcome,
+        );
+        outcome.skipped = skipped_versions(&scan, &outcome);
+
+        // Deleting the files of former keys is safe only after all spaces have been published.
+        let mut has_deleted_former = false;
+        if result.is_ok() && matches!(scope, Scope::All) {
+            let all_spaces = self.selects_all();
+            let has_erased = progress.iter().any(|request| request.is_complete);
+            has_deleted_former = self
+                .folder
+                .delete_former(&scan, &replaced, all_spaces, has_erased);
+            outcome.has_purged |= has_deleted_former;
+        }
+        outcome.problems.extend(self.problems_of(&scan));
+        result.map_err(|error| self.with_path(error))?;
+
+        // If the deleted files return, as after a failed push, they must be deleted again.
+        self.baseline.value = (!has_deleted_former).then_some(baseline);
+        Ok((outcome, progress))
+    }
+
+    /// Stores the erasure requests in the files that `scope` covers. Returns all known requests, or
+    /// for a part of the store, only those that concern `spaces`.
+    fn requests_for(&self, spaces: &Spaces, scan: &Scan, scope: &Scope) -> Result<Vec<Erasure>> {
+        let headers = files_in(scan, scope).map(|shared| &shared.header);
         let carried = headers.flat_map(|header| &header.erasures.requests);
         let carried: BTreeMap<_, _> = carried.map(|request| (&request.id, request)).collect();
-        let requests = self.erasures(carried.into_values().cloned().collect())?;
-        let progress = self.erasure_progress(&requests)?;
+        let mut requests = self.erasures(carried.into_values().cloned().collect())?;
 
+        if let Scope::Only(_) = scope {
+            let names = spaces.iter().map(|(_, space)| &space.name);
+            let names: Vec<_> = names.map(Erasure::space_digest).collect();
+            requests.retain(|request| names.iter().any(|name| request.concerns(*name)));
+        }
+        Ok(requests)
+    }
+
+    /// Exchanges `spaces`, even after one has failed, and returns the first error.
+    fn exchange_each(
+        &self,
+        spaces: Spaces,
+        scan: &Scan,
+        (requests, progress): (&[Erasure], &[Progress]),
+        may_replace_others: bool,
+        baseline: &mut Baseline,
+        outcome: &mut Exchanged,
+    ) -> Result<()> {
         let pending = progress.iter().filter(|request| !request.is_complete);
         let pending: BTreeSet<_> = pending.map(|request| &request.id).collect();
 
-        let statuses = self.store.status_without_roots()?.spaces.into_iter();
+        // Every status includes the spaces that have lost patterns.
+        let statuses = self
+            .store
+            .quick_status_of(&BTreeSet::new())?
+            .status
+            .spaces
+            .into_iter();
         let lost: BTreeMap<_, _> = statuses.map(|space| (space.name, space.lost)).collect();
 
         let mut failure = None;
         let mut searched = Vec::new();
         for (name, space) in spaces {
-            let erasures = Erasures::new(&space.name, &requests, &progress);
+            let erasures = Erasures::new(&space.name, requests, progress);
             // A node that is behind with an erasure would replace files that are already clean.
             let may_replace_others = if self.folder.is_atomic {
                 !erasures
@@ -388,51 +542,45 @@ impl Exchanger {
                 let shared_space = SharedSpace {
                     store: &self.store,
                     folder: &self.folder,
-                    scan: &scan,
+                    scan,
                     lost: lost.get(&space.name).copied().unwrap_or(0),
                     space,
                     generation,
-                    name,
+                    name: name.clone(),
                     may_replace_others,
                     has_restored: false,
                     problems: Vec::new(),
                     compared: store::Versions::default(),
                 };
-                shared_space.run(&erasures, &mut outcome, &mut searched)
+                shared_space.run(&erasures, outcome, &mut searched)
             });
-            if result.as_ref().is_err_and(Error::is_about_a_drop) {
-                continue;
+            match unless_dropping(result) {
+                Ok(settled) => baseline.record(name, settled.flatten()),
+                Err(error) => failure = failure.or(Some(error)),
             }
-
-            // Keep the first error, and continue with the remaining spaces.
-            failure = failure.or(result.err());
         }
 
         self.record_heard(&searched);
-        outcome.skipped = skipped_versions(&scan, &outcome);
-        if failure.is_none() {
-            let all_spaces = self.selects_all();
-            let has_erased = progress.iter().any(|request| request.is_complete);
-            outcome.has_purged |= self
-                .folder
-                .delete_former(&scan, &replaced, all_spaces, has_erased);
-        }
+        failure.map_or(Ok(()), Err)
+    }
 
+    /// Describes the files that a scan could not read.
+    fn problems_of(&self, scan: &Scan) -> Vec<String> {
+        let mut problems = Vec::new();
         if scan.is_truncated {
-            let problem = self.with_path(folder::over_limit());
-            outcome.problems.push(problem.to_string());
+            problems.push(self.with_path(folder::over_limit()).to_string());
         }
         if let Some(first) = scan.damaged.first() {
             let file = self.folder.path.join(first);
             let count = scan.damaged.len();
             let message =
                 "files that are incomplete, damaged, or written by a newer version of consilience";
-            outcome.problems.push(format!(
+            problems.push(format!(
                 "{message}: {count}, for example {}",
                 file.display()
             ));
         }
-        failure.map_or(Ok((outcome, progress)), |error| Err(self.with_path(error)))
+        problems
     }
 
     /// Creates the subdirectory of a shared store, and reloads the settings.
@@ -451,9 +599,25 @@ impl Exchanger {
     fn reload_settings(&mut self) -> Result<()> {
         #[cfg(feature = "net")]
         {
-            self.saved = self.store.cluster().saved_spaces()?;
+            let saved = SortedSpaces::new(self.store.cluster().saved_spaces()?);
+            if mem::replace(&mut self.saved, saved) != self.saved {
+                self.clear_caches();
+            }
         }
-        self.folder.reload_key()
+
+        let key_id = self.folder.key_id();
+        self.folder.reload_key()?;
+        // A filter can change its answers at any time.
+        if self.folder.key_id() != key_id || self.filter.is_some() {
+            self.clear_caches();
+        }
+        Ok(())
+    }
+
+    /// Makes the next digest and the next exchange visit all spaces.
+    fn clear_caches(&mut self) {
+        self.baseline.value = None;
+        self.states.value = None;
     }
 
     /// Records erasure requests from other nodes, and returns all known requests.
@@ -494,17 +658,17 @@ impl Exchanger {
 
     /// Looks for files written by a clone of this store. If this store must take a new identity,
     /// returns the time since which both have been in use.
-    fn detect_clone(&self, scan: &Scan) -> Result<Option<u64>> {
+    fn detect_clone(&self, scan: &Scan, scope: &Scope) -> Result<Option<u64>> {
         let own = &self.folder.own.starts;
-        let files = || scan.files().filter(|shared| self.folder.is_own(shared));
         let is_named = self.store.incarnations()?.replica.is_named();
-        for shared in files() {
+        for shared in files_in(scan, scope).filter(|shared| self.folder.is_own(shared)) {
             let writer = &shared.file.writer;
             let diverged = if is_named && !writer.is_related(own) {
                 // A predecessor is running only if it has written since this store's last exchange.
-                let has_exchanged = files().any(|other| {
-                    other.file.space == shared.file.space && other.file.writer.is_related(own)
-                });
+                let has_exchanged = scan
+                    .files_of(&shared.file.space)
+                    .iter()
+                    .any(|other| self.folder.is_own(other) && other.file.writer.is_related(own));
                 (has_exchanged && writer.precedes(own)).then_some(0)
             } else {
                 writer.diverged_since(own)
@@ -541,10 +705,20 @@ impl Exchanger {
     }
 
     /// Returns the store's selected replicated spaces, their tombstone spaces, and the settings.
-    fn spaces(&self) -> Result<Spaces> {
+    fn spaces(&self, scope: &Scope) -> Result<Spaces> {
+        let mut spaces = self.application_spaces(scope)?;
+        if let Scope::All = scope {
+            let first = spaces.first().map(|(name, _)| &name.space);
+            spaces.extend(self.settings_space(first)?);
+        }
+        Ok(spaces)
+    }
+
+    /// Like `spaces`, without the settings.
+    fn application_spaces(&self, scope: &Scope) -> Result<Spaces> {
         let mut spaces = Vec::new();
         for name in self.store.spaces()? {
-            if !self.is_selected(&name) {
+            if !scope.contains(&name) || !self.is_selected(&name) {
                 continue;
             }
             let Some(space) = unless_dropping(self.store.space(&name))? else {
@@ -565,32 +739,44 @@ impl Exchanger {
                 space,
             ));
         }
-
-        if self.space.is_none()
-            && let Some(settings) = self.store.cluster().existing_settings()?
-        {
-            // Headers name a hidden space as the tombstones of another one, which earlier versions
-            // create when they read the file.
-            let owner = spaces.first().map(|(name, _)| name.space.clone());
-            let name = Name {
-                space: owner.map_or_else(|| SpaceName::new("default"), Ok)?,
-                removed: Some(settings.name.clone()),
-            };
-            spaces.push((name, settings));
-        }
         Ok(spaces)
     }
 
+    /// Returns the settings, if they exist and are exchanged. `first` is the first selected space.
+    fn settings_space(&self, first: Option<&SpaceName>) -> Result<Option<(Name, Space)>> {
+        if self.space.is_some() {
+            return Ok(None);
+        }
+        let Some(settings) = self.store.cluster().existing_settings()? else {
+            return Ok(None);
+        };
+
+        // Headers name a hidden space as the tombstones of another one, which earlier versions
+        // create when they read the file.
+        let name = Name {
+            space: first
+                .cloned()
+                .map_or_else(|| SpaceName::new("default"), Ok)?,
+            removed: Some(settings.name.clone()),
+        };
+        Ok(Some((name, settings)))
+    }
+
     /// Like `spaces`, but also creates and returns the spaces that only exist in the shared folder.
-    fn spaces_including_remote(&self, scan: &Scan, problems: &mut Vec<String>) -> Result<Spaces> {
-        let mut spaces = self.spaces()?;
+    fn spaces_including_remote(
+        &self,
+        scan: &Scan,
+        scope: &Scope,
+        problems: &mut Vec<String>,
+    ) -> Result<Spaces> {
+        let mut spaces = self.spaces(scope)?;
         let known: BTreeSet<Name> = spaces.iter().map(|(name, _)| name.clone()).collect();
         let mut stored = BTreeSet::from_iter(self.store.spaces()?);
         stored.retain(|name| !name.is_internal());
         let mut is_over_limit = false;
-        for name in scan.by_space.keys() {
+        for name in scan.by_space.keys().filter(|name| scope.covers(name)) {
             let is_selected = self.is_selected(&name.space);
-            let is_settings = self.space.is_none() && name.removed == Some(SpaceName::settings());
+            let is_settings = self.space.is_none() && name.is_settings();
             if !(is_selected || is_settings) || known.contains(name) {
                 continue;
             }
@@ -621,16 +807,22 @@ impl Exchanger {
     }
 
     fn is_selected(&self, space: &SpaceName) -> bool {
-        let named = self.space.as_deref();
+        let named = self.space.as_ref();
         let is_allowed = match &self.remote_policy {
             Some(policy) => policy.excludes(space, Channel::Remote).is_none(),
-            None => self.saved.allows(space, Channel::Exchange, named),
+            None => {
+                !space.is_local()
+                    && self
+                        .saved
+                        .excludes(space, Channel::Exchange, named)
+                        .is_none()
+            }
         };
         is_allowed && self.filter.as_ref().is_none_or(|filter| filter(space))
     }
 
     fn selects_all(&self) -> bool {
-        let named = self.space.as_deref();
+        let named = self.space.as_ref();
         let allows_all = match &self.remote_policy {
             Some(policy) => policy.sends_all_to_remotes(),
             None => self.saved.allows_all(Channel::Exchange, named),
@@ -650,10 +842,16 @@ impl Exchanger {
     }
 }
 
+/// The readable files that `scope` covers.
+fn files_in<'a>(scan: &'a Scan, scope: &'a Scope) -> impl Iterator<Item = &'a Arc<SharedFile>> {
+    let covered = scan.by_space.iter().filter(|(name, _)| scope.covers(name));
+    covered.flat_map(|(_, files)| files)
+}
+
 fn skipped_versions(scan: &Scan, outcome: &Exchanged) -> BTreeMap<SpaceName, store::Versions> {
     let mut skipped = BTreeMap::new();
     for (name, files) in &scan.by_space {
-        let space = name.removed.as_ref().unwrap_or(&name.space);
+        let space = name.local_name();
         if !outcome.versions.contains_key(space) {
             skipped.insert(space.clone(), store::Versions(provided(files)));
         }

@@ -11,8 +11,8 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime};
 
 use consilience_crdt::model::{Actor, Digest, Hash4, SpaceName, Versions};
@@ -58,6 +58,19 @@ pub struct Name {
     pub space: SpaceName,
     /// If the file belongs to the tombstone space of `space`, the name of that tombstone space.
     pub removed: Option<SpaceName>,
+}
+
+impl Name {
+    /// The name under which the store has the space.
+    pub fn local_name(&self) -> &SpaceName {
+        self.removed.as_ref().unwrap_or(&self.space)
+    }
+
+    /// Whether this is the settings space, which headers name as the tombstones of any other.
+    pub fn is_settings(&self) -> bool {
+        static SETTINGS: LazyLock<SpaceName> = LazyLock::new(SpaceName::settings);
+        self.removed.as_ref() == Some(&SETTINGS)
+    }
 }
 
 /// The serialized header, which is the first line of a file. Older versions ignore `hashes` and the
@@ -202,6 +215,13 @@ impl HeaderLine {
 
 pub type SharedFile = Shared<FileInfo>;
 
+impl SharedFile {
+    /// The file's entry in a [`Listing`].
+    pub fn listing_entry(&self) -> (OsString, u64, SystemTime) {
+        (self.file.name.clone(), self.size, self.file.modified)
+    }
+}
+
 /// A file's name and the header fields that `exchange/protocol.rs` does not need.
 #[derive(Clone, PartialEq, Debug)]
 pub struct FileInfo {
@@ -242,9 +262,14 @@ pub struct OtherFile {
 }
 
 impl Scan {
-    /// The readable files of all spaces.
-    pub fn files(&self) -> impl Iterator<Item = &Arc<SharedFile>> {
-        self.by_space.values().flatten()
+    /// The readable files of one space, in the order of their names.
+    pub fn files_of(&self, name: &Name) -> &[Arc<SharedFile>] {
+        self.by_space.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    /// The names of the files that are encrypted with other keys.
+    pub fn other_names(&self) -> impl Iterator<Item = &OsString> {
+        self.other_keys.iter().map(|file| &file.name)
     }
 }
 

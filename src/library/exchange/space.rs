@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use consilience_crdt::model::{SpaceName, Versions};
 use consilience_crdt::replica::{self, BatchOutcome, VersionRow};
 
+use super::baseline::Settled;
 use super::folder::{FileInfo, Folder, Name, Scan, SharedFile};
 use super::outcome::Exchanged;
 use super::protocol::{Erasures, ExchangeIo, Header, Kind, exchange};
@@ -127,19 +128,15 @@ impl ExchangeIo for SharedSpace<'_> {
 impl SharedSpace<'_> {
     /// Exchanges this space and adds the results to `outcome`. Adds its name to `searched` if the
     /// folder has given all that it has of the lost patterns, even if the exchange then fails.
+    /// Returns `None` if a problem remains.
     pub fn run(
         mut self,
         erasures: &Erasures,
         outcome: &mut Exchanged,
         searched: &mut Vec<SpaceName>,
-    ) -> Result<()> {
+    ) -> Result<Option<Settled>> {
         let folder = self.folder;
-        let mut files = self
-            .scan
-            .by_space
-            .get(&self.name)
-            .cloned()
-            .unwrap_or_default();
+        let mut files = self.scan.files_of(&self.name).to_vec();
 
         let mut from_before_erasure = files.clone();
         from_before_erasure.retain(|file| {
@@ -156,7 +153,13 @@ impl SharedSpace<'_> {
         }
         let stats = stats?;
         let has_losses = self.lost > 0 && {
-            let mut spaces = self.store.status_without_roots()?.spaces.into_iter();
+            let names = [self.space.name.clone()].into();
+            let mut spaces = self
+                .store
+                .quick_status_of(&names)?
+                .status
+                .spaces
+                .into_iter();
             spaces.any(|space| space.name == self.space.name && space.lost > 0)
         };
 
@@ -165,7 +168,7 @@ impl SharedSpace<'_> {
         outcome.written += stats.written;
         outcome
             .versions
-            .insert(self.space.name.clone(), self.compared);
+            .insert(self.space.name.clone(), self.compared.clone());
         outcome.files += files.len();
         outcome.bytes += files.iter().map(|file| file.size).sum::<u64>();
 
@@ -178,12 +181,13 @@ impl SharedSpace<'_> {
         if stats.waiting > 0 {
             self.problems.push(NOT_ARRIVED.into());
         }
-        for problem in self.problems {
+        for problem in &self.problems {
             outcome
                 .problems
                 .push(format!("{}: {problem}", folder.path.display()));
         }
-        Ok(())
+        let is_settled = self.problems.is_empty();
+        Ok(is_settled.then(|| Settled::new(self.compared, &files)))
     }
 
     /// Applies a file's body: either a snapshot, or length-prefixed batches of events terminated by

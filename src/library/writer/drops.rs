@@ -200,6 +200,7 @@ impl WriterThread {
         restrictions
             .fenced_versions
             .insert(space.clone(), versions.clone());
+        lock(&self.shared.journal).record(space);
         Ok(versions)
     }
 

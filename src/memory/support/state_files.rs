@@ -29,6 +29,20 @@ pub struct StateFile<T> {
     content: PhantomData<T>,
 }
 
+/// The value of a [`StateFile`], and the bytes that it was parsed from.
+#[derive(Default)]
+pub struct Parsed<T> {
+    pub value: T,
+    content: Option<Vec<u8>>,
+}
+
+impl<T> From<T> for Parsed<T> {
+    fn from(value: T) -> Self {
+        let content = None;
+        Self { value, content }
+    }
+}
+
 impl<T: Serialize + DeserializeOwned + Default> StateFile<T> {
     pub fn new(path: PathBuf, remedy: &'static str) -> Self {
         Self {
@@ -81,6 +95,18 @@ impl<T: Serialize + DeserializeOwned + Default> StateFile<T> {
     /// Like [`StateFile::read`], but ignores the checksum, so the value may be outdated.
     pub fn read_unchecked(&self) -> Result<T> {
         self.parse(read_if_present(&self.path)?.as_deref())
+    }
+
+    /// Like [`StateFile::read_unchecked`], but returns `previous` if the file has not changed.
+    pub fn read_again(&self, previous: Option<Parsed<T>>) -> Result<Parsed<T>> {
+        let content = read_if_present(&self.path)?;
+        match previous {
+            Some(previous) if previous.content == content => Ok(previous),
+            _ => Ok(Parsed {
+                value: self.parse(content.as_deref())?,
+                content,
+            }),
+        }
     }
 
     fn parse(&self, content: Option<&[u8]>) -> Result<T> {

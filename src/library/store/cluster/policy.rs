@@ -77,6 +77,11 @@ impl SpacePolicy {
         self.saved.allows_all(Channel::Remote, self.running())
     }
 
+    /// Whether two policies of one store exclude the same spaces for the same reasons.
+    pub(crate) fn has_rules_of(&self, other: &Self) -> bool {
+        self.saved == other.saved && self.node == other.node && self.requested == other.requested
+    }
+
     /// Fails if the running node may have limits that this policy does not know. Prompts then name
     /// too much, and remotes must not be synced.
     pub(crate) fn check_known(&self) -> Result<()> {

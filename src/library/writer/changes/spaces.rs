@@ -18,8 +18,8 @@ pub struct JournalCursor {
 }
 
 impl Writer {
-    /// The journal of all spaces, including internal ones. Opening, creating, dropping or adding a
-    /// space counts as a change, and so does a commit to it.
+    /// The journal of all spaces, including internal ones. Opening, creating, fencing, dropping or
+    /// adding a space counts as a change, and so does a commit to it.
     pub fn journal(&self) -> MutexGuard<'_, Journal> {
         lock(&self.shared.journal)
     }

@@ -194,7 +194,7 @@ impl<'a> GitRemote<'a> {
         };
         self.checkout.reset(&tree, repository)?;
         let received_earlier = outcome.received;
-        *outcome = exchanger.run()?;
+        *outcome = exchanger.run_changed()?;
         outcome.received += received_earlier;
 
         let has_purged = outcome.has_purged;

@@ -25,7 +25,7 @@ use super::location::Place;
 use super::stale::{Requests, StaleCopy, is_ahead, stale_copies, withheld_spaces};
 use super::state::{LinkState, Obstacle, Occasion, Pace};
 use crate::error::{Error, ErrorKind, Result, require};
-use crate::support::state_files::{DirectoryLock, StateFile, ensure_directory};
+use crate::support::state_files::{DirectoryLock, Parsed, StateFile, ensure_directory};
 use crate::support::text::quoted;
 use crate::sync::sharing::names::PERSONAL;
 use crate::sync::sharing::registry::personal_directory_of;
@@ -101,6 +101,9 @@ pub struct Session {
     pub requested: Option<SpaceName>,
     /// By the directory of the link. An exchanger remembers which files it has authenticated.
     pub exchangers: BTreeMap<PathBuf, Exchanger>,
+    /// The last state that was read for each link, by its directory. It lists every space, so a
+    /// poll does not parse it again unless it has changed.
+    pub states: BTreeMap<PathBuf, Parsed<LinkState>>,
     /// The states of the links to an unsaved folder, by the id of the memory.
     pub unsaved: BTreeMap<String, LinkState>,
     /// By location id, the link that could not log in. While it backs off, the other links to that
@@ -340,30 +343,30 @@ impl Link {
         session: &mut Session,
         occasion: Occasion,
     ) -> Result<Option<Exchanged>> {
-        let (_lock, mut state) = if self.unsaved.is_some() {
-            (
-                None,
-                session
-                    .unsaved
-                    .get(&self.memory.id)
-                    .cloned()
-                    .unwrap_or_default(),
-            )
+        let directory = self.directory();
+        let (_lock, mut parsed) = if self.unsaved.is_some() {
+            let state = session.unsaved.remove(&self.memory.id);
+            (None, Parsed::from(state.unwrap_or_default()))
         } else if let Some(lock) = self.lock(occasion)? {
-            (Some(lock), self.state())
+            let parsed = state_file(&directory).read_again(session.states.remove(&directory));
+            (Some(lock), parsed.unwrap_or_default())
         } else {
             return Ok(None);
         };
-        let Some(result) = self
-            .attempt(store, &mut state, session, occasion)
-            .transpose()
-        else {
+        let attempt = self.attempt(store, &mut parsed.value, session, occasion);
+        let Some(result) = attempt.transpose() else {
+            if self.unsaved.is_some() {
+                session.unsaved.insert(self.memory.id.clone(), parsed.value);
+            } else {
+                session.states.insert(directory, parsed);
+            }
             return Ok(None);
         };
 
+        let mut state = parsed.value;
         if result.is_err() && self.key_file().is_none() {
             // Its store may have been closed. A key file, however, may have been deleted.
-            session.exchangers.remove(&self.directory());
+            session.exchangers.remove(&directory);
         }
         state.record(
             result.as_ref().map_err(Error::to_string),
@@ -378,6 +381,7 @@ impl Link {
         result.and_then(|outcome| saved.map(|()| Some(outcome)))
     }
 
+    /// Changes `state` only if a sync is due.
     fn attempt(
         &self,
         store: &Store,
@@ -459,11 +463,13 @@ impl Link {
                 }
                 self.check_key(result, &folder, state)?
             }
-            (None, _) if self.unsaved.is_some() => warn_about_paused(store, exchanger.run()?)?,
+            (None, _) if self.unsaved.is_some() => {
+                warn_about_paused(store, exchanger.run_changed()?)?
+            }
             (None, _) => {
                 let id = FolderId::check(&folder, state.folder.or_else(|| self.personal_folder()))?;
                 let outcome =
-                    self.check_key(exchanger.run().map_err(Into::into), &folder, state)?;
+                    self.check_key(exchanger.run_changed().map_err(Into::into), &folder, state)?;
                 state.folder = (outcome.files > 0).then_some(id);
                 outcome
             }

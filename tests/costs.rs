@@ -18,6 +18,9 @@ mod pauses;
 mod scans;
 #[path = "costs/shared_log.rs"]
 mod shared_log;
+#[cfg(feature = "net")]
+#[path = "costs/tenants.rs"]
+mod tenants;
 #[path = "costs/transfers.rs"]
 mod transfers;
 

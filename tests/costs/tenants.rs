@@ -1,0 +1,146 @@
+//! What the work of one tenant costs beside few and many others, in each configuration of a node.
+//!
+//! Visiting a space or decoding a row allocates, so the number of allocations counts both.
+//! Allocated bytes also show lists of names, and I/O shows what is read from or written to files.
+
+#[path = "tenants/node.rs"]
+mod node;
+
+use std::fmt;
+use std::fs;
+
+use stats_alloc::Region;
+
+use self::node::{Configuration, Node, Operation};
+use crate::{ALLOCATOR, exclusive};
+
+const FEW: usize = 100;
+const MANY: usize = 10 * FEW;
+/// The minimum of this many runs leaves out periodic work, and the first use of a cache.
+const RUNS: usize = 5;
+
+#[derive(Clone, Copy, Debug)]
+struct Cost {
+    allocations: usize,
+    allocated_bytes: usize,
+    io_bytes: usize,
+}
+
+impl Cost {
+    /// Measures all threads of the process while `work` runs.
+    fn of(work: impl FnOnce()) -> Self {
+        let before = io_bytes();
+        let region = Region::new(ALLOCATOR);
+        work();
+        let change = region.change();
+        Self {
+            allocations: change.allocations,
+            allocated_bytes: change.bytes_allocated,
+            io_bytes: io_bytes() - before,
+        }
+    }
+
+    fn min(self, other: Self) -> Self {
+        Self {
+            allocations: self.allocations.min(other.allocations),
+            allocated_bytes: self.allocated_bytes.min(other.allocated_bytes),
+            io_bytes: self.io_bytes.min(other.io_bytes),
+        }
+    }
+
+    fn parts(self) -> [usize; 3] {
+        [self.allocations, self.allocated_bytes, self.io_bytes]
+    }
+}
+
+/// The bytes that this process has read and written. Only Linux counts them.
+fn io_bytes() -> usize {
+    let counters = fs::read_to_string("/proc/self/io").unwrap_or_default();
+    let counters = counters.lines().filter_map(|line| line.split_once(": "));
+    counters
+        .filter(|(name, _)| ["rchar", "wchar"].contains(name))
+        .map(|(_, bytes)| bytes.parse::<usize>().unwrap())
+        .sum()
+}
+
+/// What each further tenant adds to the parts of a [`Cost`].
+struct Growth([f64; 3]);
+
+impl Growth {
+    #[allow(clippy::cast_precision_loss)]
+    fn between(few: Cost, many: Cost) -> Self {
+        let added = |part: usize| many.parts()[part].saturating_sub(few.parts()[part]);
+        Self([0, 1, 2].map(|part| added(part) as f64 / (MANY - FEW) as f64))
+    }
+
+    fn exceeds(&self, bound: &Self) -> bool {
+        self.0.iter().zip(bound.0).any(|(own, bound)| *own > bound)
+    }
+}
+
+impl fmt::Display for Growth {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [allocations, bytes, io] = self.0;
+        write!(
+            f,
+            "{allocations:.2} allocations, {bytes:.0} bytes, {io:.0} bytes of I/O"
+        )
+    }
+}
+
+/// Less than a visit of each space would cost. What remains is noise, and the depth of trees.
+const NONE: Growth = Growth([0.9, 64.0, 8.0]);
+
+/// Returns how much an operation on one tenant may cost for each other tenant.
+fn bound(configuration: Configuration, operation: Operation) -> Growth {
+    match (configuration, operation) {
+        // An exchange lists the folder, to which other nodes write, and reports the versions of all
+        // spaces. It opens no other space and no other file.
+        (Configuration::Remote, _) if operation.writes() => Growth([12.0, 2000.0, 8.0]),
+        // Both ends of a stream remember what a dropped space had, so the streams start again.
+        (Configuration::Peer | Configuration::Placed, Operation::AddAgain) => {
+            Growth([4.0, 1000.0, 8.0])
+        }
+        // Other nodes know the selection by a hash of all its names, and by up to 2,048 keys.
+        (Configuration::Placed, Operation::Place | Operation::Drop) => Growth([0.9, 400.0, 8.0]),
+        _ => NONE,
+    }
+}
+
+/// Returns the cost of each operation.
+fn measure(configuration: Configuration, tenants: usize) -> [Cost; Operation::ALL.len()] {
+    let mut node = Node::new(configuration, tenants);
+    Operation::ALL.map(|operation| {
+        let runs = match operation {
+            Operation::Idle => 2,
+            _ if operation.visits_all() => 1,
+            _ => RUNS,
+        };
+        let costs = (0..runs).map(|run| Cost::of(|| node.run(operation, run)));
+        costs.reduce(Cost::min).unwrap()
+    })
+}
+
+#[test]
+#[ignore = "slow, but part of .ci/run"]
+fn the_work_of_one_tenant_does_not_grow_with_the_others() {
+    let _guard = exclusive();
+    let mut failures = Vec::new();
+    for configuration in Configuration::ALL {
+        let [few, many] = [FEW, MANY].map(|tenants| measure(configuration, tenants));
+        for (operation, few, many) in itertools::izip!(Operation::ALL, few, many) {
+            let growth = Growth::between(few, many);
+            let row = format!("{configuration:?}, {operation:?}: {growth} for each tenant");
+            println!("{row}");
+
+            let is_too_large = if operation.visits_all() {
+                // Ten times the tenants would be up to a hundred times the work, if it were quadratic.
+                many.allocations > 15 * few.allocations + 2 * MANY
+            } else {
+                growth.exceeds(&bound(configuration, operation))
+            };
+            failures.extend(is_too_large.then_some(row));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}

@@ -3,6 +3,7 @@
 //! Each test runs twice, so that both versions play both roles.
 
 mod losses;
+mod placement;
 mod retention;
 mod tenants;
 

@@ -127,7 +127,10 @@ RATIOS = {
         Ratio("Engram's host: a report and its listing", "report and listing, ms"),
         Ratio("Engram's host: a recall by text", "recall by text, ms"),
         Ratio("Engram's host: memory", "peak of memory, MB"),
-        Ratio("Engram's host: a deletion", "`forget` of the 40 episodes of one run, ms"),
+        Ratio(
+            "Engram's host: a deletion",
+            "`forget` of the 40 episodes of one run, and a listing, ms",
+        ),
     ],
 }
 

@@ -16,8 +16,13 @@ pub fn seconds(work: impl FnOnce()) -> f64 {
 
 /// Returns the CPU time of this process in milliseconds, in steps of 10. Needs Linux.
 pub fn cpu_time() -> f64 {
+    cpu_time_of(std::process::id())
+}
+
+/// Like [`cpu_time`], for the process with this id.
+pub fn cpu_time_of(process: u32) -> f64 {
     const TICK: f64 = 10.0;
-    let stat = fs::read_to_string("/proc/self/stat").expect("this runs on Linux");
+    let stat = fs::read_to_string(format!("/proc/{process}/stat")).expect("this runs on Linux");
     let after_name = stat.rsplit(')').next().unwrap_or_default();
     let fields: Vec<&str> = after_name.split(' ').collect();
     let ticks = |at: usize| fields[at].parse::<f64>().expect("a number");

@@ -35,13 +35,13 @@ fn change(store: &Store, random: &mut Rng) -> Result<(), Error> {
 
     let maintenance = store.maintenance();
     match choice {
-        0..8 => _ = store.space(tenant)?.observe(observation)?,
+        0..8 => store.space(tenant)?.observe(observation)?,
         8..12 => _ = store.space(tenant)?.feed("engine")?.report([observation])?,
         12 | 13 => _ = store.space(tenant)?.remove(&id)?,
         14 => _ = store.space(tenant)?.trash().put([&id], "ada")?,
         15 => _ = maintenance.retract_episodes(tenant, [episode])?,
         16 => _ = store.space(tenant)?.erase([&id], Duration::ZERO)?,
-        17 => _ = store.cluster().settings()?.observe(observation)?,
+        17 => store.cluster().settings()?.observe(observation)?,
         18 => store.cluster().force_drop_space(tenant)?,
         19..22 => store.cluster().add_space(tenant)?,
         22 => _ = store.space(tenant)?,

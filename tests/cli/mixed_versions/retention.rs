@@ -68,7 +68,7 @@ fn neither_version_shows_a_deleted_episode_of_a_large_belief() {
         delete(&store, 10 * round..10 * round + 10);
         wait(nodes);
         for node in nodes {
-            assert_eq!(listed(node), Vec::from_iter(ids(10 * round + 10..1000)));
+            assert_eq!(listed(node), ids(10 * round + 10..1000).collect::<Vec<_>>());
         }
     }
 }
@@ -138,6 +138,6 @@ fn a_belief_that_only_an_earlier_version_serves_is_hidden_and_not_deleted() {
 
     let _served = connect(&current, &earlier);
     wait([&current, &earlier]);
-    assert_eq!(listed(&earlier), Vec::from_iter(ids(20..24)));
+    assert_eq!(listed(&earlier), ids(20..24).collect::<Vec<_>>());
     assert!(listed(&current).is_empty());
 }

@@ -44,7 +44,7 @@ fn after_a_change_of_the_model_no_belief_of_an_old_tenant_is_doubled_and_none_ha
         let host = Host::open(&store, "server", &ConnectionSettings::default()).unwrap();
         (host.tenant("acme").unwrap(), host)
     };
-    let run = |line: &str| ok(&store, &Vec::from_iter(line.split(' ')));
+    let run = |line: &str| ok(&store, &line.split(' ').collect::<Vec<_>>());
 
     // A retention job has deleted every episode that the removed belief had.
     let (tenant, host) = start();

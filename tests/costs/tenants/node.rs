@@ -211,7 +211,7 @@ impl Node {
                 let feed = space.feed("engine").unwrap();
                 assert_eq!(feed.report([belief("first")]).unwrap().changed, 1);
             }
-            Operation::Write => _ = space().observe(belief("second")).unwrap(),
+            Operation::Write => space().observe(belief("second")).unwrap(),
             Operation::Read => assert_eq!(space().current_beliefs().unwrap().len(), 1),
             Operation::Search => assert_eq!(space().query().text("tea").run().unwrap().len(), 1),
             Operation::Forget => {
@@ -230,13 +230,13 @@ impl Node {
             Operation::Idle => thread::sleep(IDLE_TIME),
             // A store that is not connected has all the spaces that it creates.
             Operation::Place if !self.is_connected => {
-                _ = store.space(format!("placed-{run}")).unwrap()
+                store.space(format!("placed-{run}")).unwrap();
             }
             Operation::Place => store.cluster().add_space(&format!("placed-{run}")).unwrap(),
             Operation::Drop => store.cluster().force_drop_space(&tenant).unwrap(),
             Operation::AddAgain => store.cluster().add_space(&tenant).unwrap(),
             Operation::Status => assert!(!store.status().unwrap().spaces.is_empty()),
-            Operation::Dump => _ = store.dump(&mut io::sink()).unwrap(),
+            Operation::Dump => store.dump(&mut io::sink()).unwrap(),
             Operation::Compact => {
                 // Like the command, which first expires the trash of each space.
                 for name in store.spaces().unwrap() {

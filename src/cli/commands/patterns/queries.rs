@@ -457,7 +457,7 @@ pub fn beliefs(similarity: Option<f64>, cli: &Cli) -> Result<()> {
 
         let mut row = cli.row(&belief.pattern, None);
         row["belief"] = json!(belief.id);
-        row["also"] = json!(Vec::from_iter(others));
+        row["also"] = json!(others.collect::<Vec<_>>());
         row
     });
     cli.rows("belief label episode_count=episodes confidence also", rows)

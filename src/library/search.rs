@@ -3,7 +3,8 @@
 //! Each space has one index, which is loaded or built on the first search, or earlier by a
 //! background thread. Every search first applies the changes since the index's cursor, so it sees
 //! all earlier writes. The index is saved to a file for the next process. That file is derived
-//! data: if it is missing or damaged, the index is rebuilt from the patterns.
+//! data: if it is missing or damaged, the index is rebuilt from the patterns. The indexes in
+//! memory share a budget, beyond which the least recently used one is evicted.
 
 mod filter;
 mod index;
@@ -22,11 +23,13 @@ pub use self::filter::Filter;
 pub use self::filter::selection::PatternSelection;
 use self::index::SearchIndex;
 use self::index::background::Background;
+pub use self::index::document::searchable_text;
 use self::index::indexes::Indexes;
 use self::index::update::Occasion;
 pub use self::over_fetch::over_fetch;
 pub use self::text::excerpt::excerpt;
 pub use self::text::keywords::Keywords;
+pub use self::text::word_index::{WordIndex, Words};
 pub use self::threads::{THREADS, in_parallel};
 use self::vectors::Documents;
 pub use self::vectors::SearchHit;

@@ -67,6 +67,8 @@ impl Environment for SharedMachine {
             Limit::CopiedIndex => 300,
             Limit::Page | Limit::Sentinel => 3,
             Limit::Replay => 2_000,
+            Limit::WordIndex => 5,
+            Limit::SearchIndexes => 500,
         };
         Some(smallest * self.0.lock().unwrap().scale)
     }

@@ -34,6 +34,10 @@ pub enum Limit {
     Sentinel,
     /// The bytes of staged rows after which a replay commits.
     Replay,
+    /// The patterns above which a tenant searches the index of its space.
+    WordIndex,
+    /// The bytes of memory that the search indexes share.
+    SearchIndexes,
 }
 
 /// A simulation's replacement for the real world. `None` keeps the real value.

@@ -23,6 +23,7 @@ pub mod keys;
 pub mod posting_list;
 pub mod runs;
 pub mod scan;
+mod slots;
 pub mod terms;
 pub mod update;
 
@@ -59,6 +60,8 @@ const BLOCK_BYTES: u16 = 4096;
 /// The estimated memory of an unsaved row besides its content, in bytes: its slot in the map,
 /// unused slots, and two allocations.
 const ENTRY_OVERHEAD: usize = 110;
+/// The estimated memory for each block of the file, in bytes. The cache of blocks has its own limit.
+const BLOCK_OVERHEAD: usize = 80;
 /// Looking up one row takes about as long as scanning this many.
 const ROWS_PER_LOOKUP: usize = 32;
 /// Progress is reported once per this many rows that are saved.
@@ -74,6 +77,8 @@ pub struct SearchIndex {
     saved: Box<dyn Index>,
     /// The stored fields and postings of the documents that were added after the file was written.
     recent: BTreeMap<Box<[u8]>, Vec<u8>>,
+    /// The estimated memory use of `recent`, and of the directory of the file.
+    row_bytes: usize,
     /// Word count plus 1 for each document number, capped at 65,535. 0 marks a stale number.
     pub lengths: Vec<u16>,
     /// The document numbers that are not stale.
@@ -114,6 +119,7 @@ impl Default for SearchIndex {
             cursor: None,
             saved: Box::new(MemoryIndex::default()),
             recent: BTreeMap::new(),
+            row_bytes: 0,
             lengths: Vec::new(),
             live: FixedBitSet::new(),
             total_length: 0,
@@ -129,7 +135,7 @@ impl Default for SearchIndex {
 impl SearchIndex {
     /// Opens a saved index. Fails if it was not built from the log that `reader` reads.
     pub fn open(path: &Path, reader: &Reader) -> io::Result<Self> {
-        let saved = open_file(path)?;
+        let saved = SortedFile::open_cached(path)?;
         let head: Option<Head> = saved.get(&[kind::HEAD])?.and_then(|head| read(&head).ok());
         let head = head.filter(|head| head.format == FORMAT);
         let head = head.ok_or_else(|| damaged("written by another version"))?;
@@ -144,7 +150,7 @@ impl SearchIndex {
         let mut vectors = BTreeMap::new();
         for &dimensions in &head.vectors {
             let key = keys::vectors(dimensions);
-            vectors.insert(dimensions, Vectors::open(&*saved, &key, dimensions)?);
+            vectors.insert(dimensions, Vectors::open(&saved, &key, dimensions)?);
         }
 
         let lengths = head.lengths.as_chunks().0.iter();
@@ -156,7 +162,8 @@ impl SearchIndex {
         }
         Ok(Self {
             cursor: Some(head.cursor),
-            saved,
+            row_bytes: saved.blocks() * BLOCK_OVERHEAD,
+            saved: Box::new(saved),
             recent: BTreeMap::new(),
             total_length: lengths.iter().copied().map(u64::from).sum(),
             ids: Mutex::default(),
@@ -204,7 +211,9 @@ impl SearchIndex {
         }
 
         file.finish(path)?;
-        self.saved = open_file(path)?;
+        let saved = SortedFile::open_cached(path)?;
+        self.row_bytes = saved.blocks() * BLOCK_OVERHEAD;
+        self.saved = Box::new(saved);
         self.recent.clear();
         self.unsaved = Unsaved::default();
         Ok(())
@@ -286,15 +295,24 @@ impl SearchIndex {
         let mut key = Vec::new();
         let mut value = Vec::new();
         while rows.pop(&mut key, &mut value)? {
-            self.unsaved.bytes += value.len();
+            let mut bytes = value.len();
             if let Some(list) = self.recent.get_mut(key.as_slice()) {
                 posting_list::append(list, &value);
             } else {
-                self.unsaved.bytes += key.len() + ENTRY_OVERHEAD;
+                bytes += key.len() + ENTRY_OVERHEAD;
                 self.recent.insert(key.as_slice().into(), value.clone());
             }
+            self.unsaved.bytes += bytes;
+            self.row_bytes += bytes;
         }
         Ok(())
+    }
+
+    /// Estimates the memory that the index uses, in bytes.
+    pub fn bytes(&self) -> usize {
+        let vectors: usize = self.vectors.values().map(Vectors::bytes).sum();
+        let documents = size_of_val(&*self.lengths) + lock(&self.ids).bytes();
+        size_of::<Self>() + self.row_bytes + documents + vectors
     }
 
     /// Whether the index includes all changes before `end`.
@@ -516,10 +534,6 @@ impl SearchIndex {
             .map(|(size, vectors)| (*size, count(vectors)));
         counts.filter(|(_, count)| *count > 0).collect()
     }
-}
-
-fn open_file(path: &Path) -> io::Result<Box<dyn Index>> {
-    Ok(Box::new(SortedFile::open_cached(path)?))
 }
 
 fn damaged(what: impl std::fmt::Display) -> io::Error {

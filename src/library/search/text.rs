@@ -6,4 +6,5 @@ pub mod keywords;
 mod rank;
 mod stop_words;
 mod window;
+pub mod word_index;
 pub mod words;

@@ -83,6 +83,13 @@ struct Results<'a> {
 }
 
 impl Vectors {
+    /// Estimates the memory that the embeddings use, in bytes.
+    pub fn bytes(&self) -> usize {
+        let nibbles = (self.upper.capacity() + self.lower.capacity()) * size_of::<u16>();
+        let per_row = size_of::<Row>() + size_of::<u32>() + size_of::<u64>();
+        nibbles + self.rows.capacity() * per_row + self.centers.bytes()
+    }
+
     /// Appends an embedding. `number` must be greater than those of all other rows.
     pub fn add(&mut self, number: u32, embedding: &[f32]) {
         let vector = unit(embedding);

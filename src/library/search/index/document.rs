@@ -4,7 +4,7 @@
 use std::iter;
 
 use consilience_crdt::model::codec::{digest, encode};
-use consilience_crdt::model::{Digest, Pattern, PatternId};
+use consilience_crdt::model::{Digest, Pattern, PatternId, Text};
 use serde::{Deserialize, Serialize};
 
 use super::{fields, keys};
@@ -36,48 +36,64 @@ pub struct Row {
 
 impl Document {
     pub fn new(mut pattern: Pattern) -> Self {
-        let text = searchable_text(&pattern);
-        let mut packed = Vec::with_capacity(2 * text.len());
-        let mut add_key = |prefix: &[u8], rest: &[u8]| {
-            let length = u8::try_from(prefix.len() + rest.len());
-            packed.push(length.expect("the longest key is a pair of truncated words"));
-            packed.extend_from_slice(prefix);
-            packed.extend_from_slice(rest);
-        };
+        let mut document = Self::with_terms(&searchable_text(&pattern, |_| true));
+        document.add_key(&keys::pattern(&pattern.id), &[]);
 
-        add_key(&keys::pattern(&pattern.id), &[]);
         let mut episodes = Vec::new();
         if pattern.is_large() {
             // Its blocks already are an index by episode. Without its time either, the document
             // stays valid while the pattern grows.
-            add_key(keys::LARGE, &[]);
+            document.add_key(keys::LARGE, &[]);
             pattern.episodes.clear();
             pattern.observed_at = None;
         }
         for episode in &pattern.episodes {
             let episode = digest(episode.as_str().as_bytes());
-            add_key(&keys::episode(episode), &[]);
+            document.add_key(&keys::episode(episode), &[]);
             if episodes.len() < EPISODES_MAX {
                 episodes.push(episode);
             }
         }
-        fields::visit_keys(&pattern, &mut |key| add_key(key, &[]));
+        fields::visit_keys(&pattern, &mut |key| document.add_key(key, &[]));
 
-        let mut length = 1_u16;
-        visit_terms(&text, |kind, term| {
-            length = length.saturating_add(u16::from(kind == TermKind::Word));
-            add_key(&[keys::term_prefix(kind)], term.as_bytes());
+        document.row = encode(&Row {
+            pattern: pattern.id,
+            episodes,
         });
+        document.embedding = pattern.embedding;
+        document
+    }
 
+    /// Creates a document that only the words of `text` find.
+    pub fn of_words(pattern: PatternId, text: &str) -> Self {
+        let episodes = Vec::new();
         Self {
-            keys: packed,
-            row: encode(&Row {
-                pattern: pattern.id,
-                episodes,
-            }),
-            length,
-            embedding: pattern.embedding,
+            row: encode(&Row { pattern, episodes }),
+            ..Self::with_terms(text)
         }
+    }
+
+    fn with_terms(text: &str) -> Self {
+        let mut document = Self {
+            keys: Vec::with_capacity(2 * text.len()),
+            row: Vec::new(),
+            length: 1,
+            embedding: None,
+        };
+        visit_terms(text, |kind, term| {
+            let words = u16::from(kind == TermKind::Word);
+            document.length = document.length.saturating_add(words);
+            document.add_key(&[keys::term_prefix(kind)], term.as_bytes());
+        });
+        document
+    }
+
+    fn add_key(&mut self, prefix: &[u8], rest: &[u8]) {
+        let length = u8::try_from(prefix.len() + rest.len());
+        let length = length.expect("the longest key is a pair of truncated words");
+        self.keys.push(length);
+        self.keys.extend_from_slice(prefix);
+        self.keys.extend_from_slice(rest);
     }
 
     /// Returns the keys of the posting lists that the document belongs in. Keys may repeat.
@@ -90,8 +106,9 @@ impl Document {
     }
 }
 
-/// The text indexed for a pattern: its id (unless it ends in a hash), label and texts.
-fn searchable_text(pattern: &Pattern) -> String {
+/// The text indexed for a pattern: its id (unless it ends in a hash), its label, and the texts that
+/// pass `is_shown`.
+pub fn searchable_text(pattern: &Pattern, is_shown: impl Fn(&Text) -> bool) -> String {
     let label = pattern.label.as_ref().map_or("", |label| label.as_str());
     let id = if is_hashed(&pattern.id) {
         ""
@@ -100,7 +117,7 @@ fn searchable_text(pattern: &Pattern) -> String {
     };
 
     let mut combined = format!("{id} {label}");
-    for text in pattern.text.iter().chain(&pattern.other_texts) {
+    for text in pattern.texts().filter(|text| is_shown(text)) {
         combined.push('\n');
         combined.push_str(text.as_str());
     }

@@ -14,6 +14,11 @@ impl IdColumn {
         u32::try_from(self.ends.len()).unwrap_or(u32::MAX)
     }
 
+    /// The memory that the column uses, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.text.capacity() + self.ends.capacity() * size_of::<usize>()
+    }
+
     /// Adds a document at or after [`Self::end`].
     pub fn push(&mut self, number: u32, id: &str) {
         self.ends.resize(number as usize, self.text.len());

@@ -2,17 +2,19 @@
 //!
 //! An update holds the write lock of its index, so a search waits for a running build instead of
 //! starting another one. The writer thread never takes that lock.
+//!
+//! The call that makes an index grow evicts the others that then exceed the budget.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use consilience_crdt::model::SpaceName;
 
 use super::SearchIndex;
 use super::files::{delete_cache, delete_index};
+use super::slots::{Slot, Slots};
 use super::update::{Occasion, Update, end_of};
 use crate::storage::search_index_path;
 use crate::writer::{Cursor, ErrorKind, Result, Writer, lock};
@@ -24,19 +26,7 @@ pub struct Indexes {
     directory: Option<PathBuf>,
     /// The writer thread locks this when it drops a space, so never hold the lock while waiting
     /// for that thread.
-    slots: Arc<Mutex<BTreeMap<SpaceName, Arc<Slot>>>>,
-}
-
-/// The index of one space, and the state that is accessible while it is locked.
-#[derive(Default)]
-struct Slot {
-    index: RwLock<SearchIndex>,
-    /// The percentage of the running update that is done.
-    progress: Mutex<Option<u8>>,
-    /// Whether this process has searched the space.
-    is_searched: AtomicBool,
-    /// How often the index has been cleared. A change cancels a background update.
-    clears: AtomicUsize,
+    slots: Arc<Mutex<Slots>>,
 }
 
 impl Indexes {
@@ -44,7 +34,7 @@ impl Indexes {
         let indexes = Self {
             writer,
             directory: directory.clone(),
-            slots: Arc::default(),
+            slots: Arc::new(Mutex::new(Slots::new())),
         };
 
         let slots = indexes.slots.clone();
@@ -96,20 +86,25 @@ impl Indexes {
             }
         };
 
-        match attempt() {
+        let result = match attempt() {
             // The index file may be corrupt, so rebuild the index and retry once.
             Err(error) if error.kind() == ErrorKind::Damaged => {
                 *slot.write() = SearchIndex::default();
                 attempt()
             }
             result => result,
-        }
+        };
+        self.record_use(space, &slot, occasion);
+        result
     }
 
     /// Updates the index of `space` ahead of a search. Returns early, without an error, when `stop`
     /// is set or the index is cleared.
     pub fn prepare(&self, space: &SpaceName, occasion: Occasion, stop: &AtomicBool) -> Result<()> {
         let end = end_of(&self.writer, space)?;
+        if lock(&self.slots).was_evicted_at(space, end) {
+            return Ok(());
+        }
         let slot = self.slot(space);
         let clears = slot.clears.load(Ordering::Relaxed);
         let is_cancelled =
@@ -139,12 +134,32 @@ impl Indexes {
         {
             *index = saved;
         }
+        drop(index);
+        self.record_use(space, &slot, occasion);
         Ok(())
+    }
+
+    /// Records the size of an index after its use, and evicts others to stay within the budget.
+    fn record_use(&self, space: &SpaceName, slot: &Slot, occasion: Occasion) {
+        // An update that is running records the size itself.
+        let Ok(bytes) = slot.index.try_read().map(|index| index.bytes()) else {
+            return;
+        };
+        let excess = lock(&self.slots).record_use(space, bytes);
+        for (space, slot) in excess {
+            let Ok(mut index) = slot.index.try_write() else {
+                continue;
+            };
+            if occasion != Occasion::Serving {
+                self.save_for_later(&space, &slot, &mut index);
+            }
+            lock(&self.slots).evict(&space, &slot, index.cursor);
+        }
     }
 
     /// Returns the percentage of the running update of `space` that is done, if there is one.
     pub fn progress(&self, space: &SpaceName) -> Option<u8> {
-        let slot = lock(&self.slots).get(space)?.clone();
+        let slot = lock(&self.slots).get(space)?;
         *lock(&slot.progress)
     }
 
@@ -153,7 +168,14 @@ impl Indexes {
     ///
     /// The open indexes of other spaces stay in use, and are saved at the next opportunity.
     pub fn clear(&self, is_erased: impl Fn(&SpaceName) -> bool) {
-        let slots = lock(&self.slots).clone();
+        // An index that has been evicted may have been saved too. The others stay from now on.
+        let _held = lock(&self.slots).all();
+        for space in self.writer.spaces().iter().filter(|space| is_erased(space)) {
+            delete_index(self.directory.as_deref(), space);
+        }
+        lock(&self.slots).forget_evicted();
+
+        let slots = lock(&self.slots).all();
         for (space, slot) in &slots {
             if !is_erased(space) {
                 // Do not wait for a build, which saves its result anyway.
@@ -171,34 +193,31 @@ impl Indexes {
 
     /// Saves the indexes that were searched and have enough unsaved changes, for the next process.
     pub fn close(&self) {
-        let slots = std::mem::take(&mut *lock(&self.slots));
-        for (space, slot) in &slots {
-            if self.directory.is_some()
-                && slot.is_searched.load(Ordering::Relaxed)
-                && let Err(error) = self.update_on_close(space, slot)
-            {
-                tracing::debug!(%error, %space, "cannot update the search index");
-            }
+        let slots = std::mem::replace(&mut *lock(&self.slots), Slots::new());
+        for (space, slot) in slots.all() {
+            self.save_for_later(&space, &slot, &mut slot.write());
         }
     }
 
-    fn update_on_close(&self, space: &SpaceName, slot: &Slot) -> Result<()> {
-        // `end_of` fails once the watchers of the store have been cancelled.
-        let view = self.writer.existing(space)?;
-        let end = self.writer.next_changes(&view, None)?.cursor;
-        let mut index = slot.write();
-        self.update(space, slot, &mut index, end, Occasion::Closing, &|| false)
+    /// Saves an index that is about to leave memory, if it was searched and has enough unsaved
+    /// changes.
+    fn save_for_later(&self, space: &SpaceName, slot: &Slot, index: &mut SearchIndex) {
+        let mut update = || {
+            // `end_of` fails once the watchers of the store have been cancelled.
+            let view = self.writer.existing(space)?;
+            let end = self.writer.next_changes(&view, None)?.cursor;
+            self.update(space, slot, index, end, Occasion::Closing, &|| false)
+        };
+        if self.directory.is_some()
+            && slot.is_searched.load(Ordering::Relaxed)
+            && let Err(error) = update()
+        {
+            tracing::debug!(%error, %space, "cannot update the search index");
+        }
     }
 
     fn slot(&self, space: &SpaceName) -> Arc<Slot> {
-        let open = || {
-            Arc::new(Slot {
-                index: RwLock::new(self.open(space).unwrap_or_default()),
-                ..Slot::default()
-            })
-        };
-        let mut slots = lock(&self.slots);
-        slots.entry(space.clone()).or_insert_with(open).clone()
+        lock(&self.slots).get_or_open(space, || self.open(space).unwrap_or_default())
     }
 
     fn open(&self, space: &SpaceName) -> Option<SearchIndex> {
@@ -238,16 +257,6 @@ impl Indexes {
         let updated = update.run(index, end);
         *lock(&slot.progress) = None;
         updated.inspect_err(|_| *index = SearchIndex::default())
-    }
-}
-
-impl Slot {
-    fn read(&self) -> RwLockReadGuard<'_, SearchIndex> {
-        self.index.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, SearchIndex> {
-        self.index.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -300,6 +309,33 @@ mod tests {
         store.close();
         let name = SpaceName::new("s").unwrap();
         assert!(search_index_path(&directory.path().join("index"), &name).exists());
+    }
+
+    #[test]
+    fn an_erasure_deletes_the_file_of_an_index_that_is_not_in_memory() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::open(directory.path()).unwrap();
+        let note = |number| Observation::new(format!("p{number}")).episodes(["e"]);
+        let notes = (0..500).map(note);
+        store.space("s").unwrap().observe_all(notes).unwrap();
+
+        let space = SpaceName::new("s").unwrap();
+        let directory = directory.path().join("index");
+        let path = search_index_path(&directory, &space);
+        let indexes = Indexes::new(store.local().unwrap().writer.clone(), Some(directory));
+        let stop = AtomicBool::new(false);
+        indexes.prepare(&space, Occasion::Idle, &stop).unwrap();
+        let slot = indexes.slot(&space);
+        let cursor = slot.read().cursor;
+        lock(&indexes.slots).evict(&space, &slot, cursor);
+
+        // An update in the background does not bring it back, unless the file is gone.
+        indexes.prepare(&space, Occasion::Idle, &stop).unwrap();
+        assert!(path.exists() && lock(&indexes.slots).get(&space).is_none());
+        indexes.clear(|_| true);
+        assert!(!path.exists());
+        indexes.prepare(&space, Occasion::Idle, &stop).unwrap();
+        assert!(path.exists());
     }
 
     #[test]

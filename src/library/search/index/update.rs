@@ -46,7 +46,7 @@ pub enum Occasion {
     Serving,
     /// The space has not changed for a while.
     Idle,
-    /// The store is being closed, which must not wait for a rebuild.
+    /// The index is about to leave memory, which must not wait for a rebuild.
     Closing,
 }
 

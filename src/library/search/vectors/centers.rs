@@ -60,6 +60,12 @@ impl Centers {
         &self.directions
     }
 
+    /// The memory that the centers use, in bytes.
+    pub fn bytes(&self) -> usize {
+        let directions = self.directions.iter().map(|each| size_of_val(&**each));
+        directions.sum::<usize>() + size_of_val(&*self.sum)
+    }
+
     /// Splits a new row with the newest center, whose number it also returns.
     pub fn split_new(&mut self, vector: &[f32]) -> (u8, Split) {
         self.observe(vector);

@@ -148,7 +148,10 @@ fn a_space_beyond_the_limit_is_reported_and_removals_still_spread() {
         let waited = b.cluster().wait(Duration::from_secs(2));
         waited.is_err_and(|error| error.to_string().contains("at most 20000"))
     });
-    a.cluster().wait(Duration::from_secs(2)).unwrap_err();
+    until("the wait of the other node names it too", || {
+        let error = a.cluster().wait(Duration::from_secs(3)).unwrap_err();
+        error.to_string().contains("at most 20000")
+    });
     let host = Host::new(b.0.clone(), &ConnectionSettings::default()).unwrap();
     let problems = host.health().unwrap_err();
     assert!(

@@ -11,6 +11,7 @@
 //! in `replica/pull.rs` of the CRDT's crate.
 
 pub(super) mod barrier;
+mod inquiries;
 pub(super) mod neighbor;
 pub(super) mod offer;
 mod pending;

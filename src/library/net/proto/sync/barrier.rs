@@ -19,6 +19,7 @@ use std::{iter, mem};
 use consilience_crdt::model::SpaceName;
 use libp2p::PeerId;
 
+use super::inquiries::Inquiries;
 use super::session::Session;
 use super::spaces::Spaces;
 use crate::net::proto::backoff::back_off;
@@ -42,6 +43,8 @@ const RELAYS_PER_PEER_MAX: usize = 16;
 const RELAY_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// How long a barrier in a large cluster waits for the overlay to open a missing link.
 const OVERLAY_SETTLE: Duration = Duration::from_secs(5);
+/// How long a neighbor may take to create a space before a barrier asks it why.
+const INQUIRY_DELAY: Duration = Duration::from_secs(1);
 /// The most lagging nodes that a round collects by name.
 const NAMES_MAX: usize = 16;
 /// The number of recent waves whose spaces are remembered.
@@ -68,6 +71,7 @@ struct Barrier {
     deadline: Option<Instant>,
     /// The neighbors that were not in sync at the last check.
     unsynced: BTreeSet<PeerId>,
+    inquiries: Inquiries,
     round: Round,
     failed_rounds: u32,
     /// The lagging nodes of the last round that failed.
@@ -239,6 +243,10 @@ impl Barriers {
     }
 
     pub fn on_reply(&mut self, from: &PeerId, id: u64, lagging: Option<Vec<String>>) {
+        for barrier in &mut self.active {
+            let names = lagging.as_deref().unwrap_or_default();
+            barrier.inquiries.on_reply(from, id, names);
+        }
         if let Some(round) = self.round_mut(id) {
             round.record_reply(from, lagging);
         }
@@ -356,6 +364,7 @@ impl Barriers {
             started: now.instant,
             deadline: now.instant.checked_add(timeout),
             unsynced: BTreeSet::new(),
+            inquiries: Inquiries::default(),
             round: Round::new(round_id),
             failed_rounds: 0,
             last_lagging: Vec::new(),
@@ -441,7 +450,7 @@ impl Barrier {
             if !self.is_in_sync(id, cluster, spaces) {
                 self.unsynced.insert(*id);
                 let name = name_or_id(&peer.name, id);
-                lagging.push(match spaces.problem(&cluster.node(*id)) {
+                lagging.push(match self.problem(id, cluster, spaces, cx) {
                     Some(problem) => format!("{name} ({problem})"),
                     None => name,
                 });
@@ -464,6 +473,26 @@ impl Barrier {
         } else {
             Status::InSync
         }
+    }
+
+    /// Explains why a neighbor is not in sync, if that is known. Asks one that lacks spaces.
+    fn problem(
+        &mut self,
+        id: &PeerId,
+        cluster: &Cluster,
+        spaces: &Spaces,
+        cx: &mut Context,
+    ) -> Option<String> {
+        let node = cluster.node(*id);
+        if let Some(problem) = spaces.problem(&node) {
+            return Some(problem);
+        }
+
+        spaces.absent(&node).next()?;
+        if node.peer.accepts_control() && cx.now.since(self.started) >= INQUIRY_DELAY {
+            self.inquiries.ask(*id, cluster, cx);
+        }
+        self.inquiries.problem(id)
     }
 
     /// Whether this node is about to learn of replicas, or to open a link, that the barrier needs.

@@ -14,11 +14,12 @@ use crate::net::proto::cluster::{Cluster, KnownNode, Wants};
 use crate::net::proto::context::{Context, Safeguard};
 use crate::net::proto::links::peer::GossipUse;
 use crate::net::proto::output::Job;
+use crate::net::proto::sync::inquiries::full_store_problem;
 use crate::net::proto::sync::neighbor::{Neighbor, Own, close_stream};
 use crate::net::proto::sync::offer::{ReceivedOffer, availability_in, set_availability};
 use crate::net::proto::sync::topics::{SETTINGS, Subscription};
 use crate::net::proto::wire::Availability;
-use crate::spaces::{SPACES_MAX, STORED_SPACES_MAX};
+use crate::spaces::STORED_SPACES_MAX;
 use crate::tombstone;
 
 /// The most spaces that one job creates, besides their tombstone spaces. Writes wait for that job.
@@ -178,9 +179,7 @@ impl Spaces {
         let neighbor = self.neighbors.get(&node.id)?;
         let is_missing = |space| !self.stored.contains(space);
         if self.stored.len() >= STORED_SPACES_MAX && neighbor.only_there().iter().any(is_missing) {
-            return Some(format!(
-                "some spaces do not sync: a node stores at most {SPACES_MAX}"
-            ));
+            return Some(full_store_problem());
         }
 
         self.hello_limit_problem(node)

@@ -174,3 +174,18 @@ tests:
           - exp_labels: { severity: warning, remote: a }
             exp_annotations: { summary: A remote is failing }
       - { alertname: ConsilienceRemoteFailing, eval_time: 85m }
+
+  - interval: 1m
+    input_series:
+      - series: consilience_space_numbers
+        values: 54000x9 54100x69 54000x20
+      - series: consilience_space_numbers_limit
+        values: 60100x100
+    alert_rule_test:
+      - { alertname: ConsilienceSpacesRunningOut, eval_time: 24m }
+      - alertname: ConsilienceSpacesRunningOut
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: The node is close to its limit on spaces }
+      - { alertname: ConsilienceSpacesRunningOut, eval_time: 85m }

@@ -77,6 +77,12 @@ groups:
         labels: { severity: warning }
         annotations: { summary: Commits are slow }
 
+      - alert: ConsilienceSpacesRunningOut
+        expr: consilience_space_numbers >= 0.9 * consilience_space_numbers_limit
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: The node is close to its limit on spaces }
+
       # This waits longer than the alerts that name a cause.
       - alert: ConsilienceUnhealthy
         expr: consilience_healthy == 0

@@ -167,10 +167,10 @@ pub struct Monitoring {
     /// Serve the web UI at this address: a port on 127.0.0.1 such as 9747, localhost:9747, or an IP
     /// address and a port. /memories searches and edits facts. /mcp serves assistants, which
     /// must send the token of --http-token, or else the one in the store's file http.token.
-    /// /metrics is for Prometheus. /health returns 503 if this node cannot read or write its store,
-    /// if patterns are lost, if a space fails to replicate, if a peer needs an upgrade, or if this
-    /// node cannot join its configured peers. If another server has the store open, this process
-    /// only serves HTTP
+    /// /metrics/summary is for Prometheus, and /metrics adds series for every space. /health
+    /// returns 503 if this node cannot read or write its store, if patterns are lost, if a space
+    /// fails to replicate, if a peer needs an upgrade, or if this node cannot join its configured
+    /// peers. If another server has the store open, this process only serves HTTP
     #[arg(long, value_name = "ADDRESS", value_parser = http_address)]
     pub http: Option<SocketAddr>,
     /// Make /health also return 503 if a peer has been behind or unreachable, or a saved remote

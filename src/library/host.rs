@@ -154,6 +154,13 @@ impl Host {
         self.0.monitor.metrics(false)
     }
 
+    /// Like [`metrics`](Self::metrics), with a size that does not grow with the tenants: see
+    /// [`Monitor::metrics_summary`].
+    pub fn metrics_summary(&self) -> Result<String, String> {
+        self.0.readings.run_now(READ_WAIT);
+        self.0.monitor.metrics_summary(false)
+    }
+
     /// Finishes the reports and deletions in progress, gives the connected peers up to three
     /// seconds to receive all writes, and [closes](Store::close) the store. Later writes fail with
     /// [`ErrorKind::Closed`]. Waits for the disk, however long that takes.

@@ -5,6 +5,7 @@
 //! stuck store cannot block a health check.
 
 mod metrics;
+mod problems;
 mod reader;
 mod reading;
 mod spaces;
@@ -17,6 +18,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
 
+use self::metrics::Page;
 use self::reader::{RECENT_CHANGES, Reader};
 use self::reading::{Reading, is_only_alive};
 use self::spaces::{SpaceReading, Spaces};
@@ -52,7 +54,7 @@ const HISTORY_LENGTH: usize = 120;
 ///     Ok(json) => (200, json),
 ///     Err(json) => (503, json),
 /// };
-/// let metrics = monitor.metrics(false); // for Prometheus
+/// let metrics = monitor.metrics_summary(false); // for Prometheus
 /// # assert!(status == 200 && health.contains("true") && metrics.unwrap().contains("log_bytes"));
 /// # assert!(page.contains("cluster.json") && cluster.contains("the name of this node"));
 /// # Ok(())
@@ -154,12 +156,25 @@ impl Monitor {
     /// For each space that has a [`CachedFeed`](crate::CachedFeed) on this store handle or a clone,
     /// the metrics include the feed's counters and the numbers of beliefs and conflicts.
     pub fn metrics(&self, is_openmetrics: bool) -> Result<String, String> {
+        self.render(Page::Full, is_openmetrics)
+    }
+
+    /// Like [`Monitor::metrics`], with a size that does not grow with the number of spaces.
+    ///
+    /// It has all series of the node and its peers, including the totals over all spaces. Only up
+    /// to 100 spaces that have a problem get series of their own, and lost patterns come first.
+    pub fn metrics_summary(&self, is_openmetrics: bool) -> Result<String, String> {
+        self.render(Page::Summary, is_openmetrics)
+    }
+
+    fn render(&self, page: Page, is_openmetrics: bool) -> Result<String, String> {
         let state = lock(&self.state);
         state.reading_problem().map_or(Ok(()), Err)?;
         let is_healthy = state.problems().is_empty();
         Ok(metrics::text(
             &state.last,
             &state.spaces,
+            page,
             is_healthy,
             is_openmetrics,
         ))
@@ -344,7 +359,7 @@ impl State {
             let lost = self.spaces.statuses[name].status.lost;
             format!("Patterns in space {name} are lost ({lost}): run `consilience verify`.")
         });
-        let full = (self.last.space_numbers >= STORED_SPACES_MAX).then(|| {
+        let full = (self.last.space_numbers >= Some(STORED_SPACES_MAX)).then(|| {
             format!(
                 "The store has reached its limit of {SPACES_MAX} spaces, including erased ones: run \
                  `consilience placement drop` for some, with `--force` for a last replica, and \
@@ -558,7 +573,8 @@ mod tests {
             withholds_beliefs: false,
             status: from_json(status),
             spaces: SpaceChanges::default(),
-            space_numbers: 0,
+            space_numbers: None,
+            feed_totals: crate::FeedCounters::default(),
             peers: vec![from_json(peer)],
             stranded: BTreeMap::new(),
             configured_peers: Vec::new(),
@@ -584,7 +600,7 @@ mod tests {
         state.update(Ok(distant()));
         assert!(state.problems().is_empty());
         assert!(
-            metrics::text(&state.last, &Spaces::default(), true, false)
+            metrics::text(&state.last, &Spaces::default(), Page::Full, true, false)
                 .contains(r#"state="alive"} 1"#)
         );
 
@@ -651,11 +667,62 @@ mod tests {
         };
 
         let served = names(
-            &metrics::text(&reading, &spaces, true, false),
+            &metrics::text(&reading, &spaces, Page::Full, true, false),
             "# TYPE consilience_",
         );
         let manual = include_str!("../../docs/operations/monitoring.md");
         assert_eq!(names(manual, "| `consilience_"), served);
+    }
+
+    #[test]
+    fn the_summary_names_a_hundred_spaces_with_problems_and_lost_patterns_first() {
+        let mut spaces = Spaces::default();
+        for number in 0..1000 {
+            let name = SpaceName::new(&format!("t{number:03}")).unwrap();
+            let status = from_json(json!({
+                "name": name, "patterns": 2, "root": consilience_crdt::model::Digest::default(),
+                "events": 1, "lost": usize::from(number == 999), "forks": 0,
+            }));
+            let counters = crate::FeedCounters {
+                failures: u64::from(number % 5 == 0),
+                ..Default::default()
+            };
+            let feed = FeedReading {
+                counters,
+                beliefs: 3,
+                awaits_tombstones: false,
+                overlaps: crate::Overlaps::default(),
+            };
+            let has_root = true;
+            spaces.feeds.insert(name.clone(), feed);
+            spaces
+                .statuses
+                .insert(name, SpaceReading { status, has_root });
+        }
+
+        let reading = reading(&json!("InSync"));
+        let [full, summary] = [Page::Full, Page::Summary]
+            .map(|page| metrics::text(&reading, &spaces, page, true, false));
+        let summary: BTreeSet<_> = summary.lines().collect();
+        for line in [
+            r#"consilience_lost_patterns{space="t999"} 1"#,
+            r#"consilience_feed_failures_total{space="t005"} 1"#,
+            "consilience_node_spaces 1000",
+            "consilience_node_spaces_with_problems 201",
+            "consilience_node_patterns 2000",
+            "consilience_node_lost_patterns 1",
+            "consilience_node_beliefs 3000",
+        ] {
+            assert!(summary.contains(line), "{line}");
+        }
+
+        let is_named = |line: &&&str| line.starts_with("consilience_patterns{");
+        assert_eq!(summary.iter().filter(is_named).count(), 100);
+        assert!(summary.is_subset(&full.lines().collect()));
+        assert!(
+            full.lines()
+                .all(|line| line.contains("space=") || summary.contains(line))
+        );
     }
 
     #[test]
@@ -686,7 +753,7 @@ mod tests {
     fn the_check_fails_before_the_space_numbers_run_out() {
         let problems = |space_numbers| {
             let reading = Reading {
-                space_numbers,
+                space_numbers: Some(space_numbers),
                 ..reading(&json!("InSync"))
             };
             State::new(String::new(), reading, None).problems()

@@ -4,5 +4,7 @@
 mod limits;
 mod policy;
 
-pub use limits::{NAMED_SPACES_MAX, SPACES_MAX, STORED_SPACES_MAX, list_spaces};
+pub use limits::{
+    NAMED_SPACES_MAX, SPACES_MAX, STORED_SPACES_MAX, STORED_SPACES_WARNING, list_spaces,
+};
 pub use policy::{Channel, SavedSpaces, ServerLimits, SortedNames, SortedSpaces, Withheld};

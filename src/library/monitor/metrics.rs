@@ -1,17 +1,43 @@
 //! Renders metrics in the `OpenMetrics` and Prometheus text exposition formats.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
+use super::problems::spaces_with_problems;
 use super::reading::{Reading, is_only_alive};
 use super::spaces::{FeedReading, Spaces};
+use crate::spaces::STORED_SPACES_MAX;
 use crate::writer::Latencies;
-use crate::{ConfiguredPeer, PeerStatus, SpaceName, SpacePlacement, SpaceStatus};
+use crate::{
+    ConfiguredPeer, FeedCounters, Overlaps, PeerStatus, SpaceName, SpacePlacement, SpaceStatus,
+};
 
-/// Renders all metrics, in `OpenMetrics` format if `is_openmetrics` is set.
+/// The most spaces that the summary names.
+const SUMMARY_SPACES_MAX: usize = 100;
+
+/// The kinds of conflict, and how each is counted.
+const CONFLICTS: [(&str, Count); 4] = [
+    ("descriptions", |overlaps| overlaps.descriptions),
+    ("other_meaning", |overlaps| overlaps.other_meaning),
+    ("same_meaning", |overlaps| overlaps.same_meaning),
+    ("same_pattern", |overlaps| overlaps.same_pattern),
+];
+type Count = fn(&Overlaps) -> usize;
+
+/// The spaces that have series of their own.
+#[derive(Clone, Copy)]
+pub(super) enum Page {
+    /// All spaces.
+    Full,
+    /// The first spaces that have a problem.
+    Summary,
+}
+
+/// Renders a page of metrics, in `OpenMetrics` format if `is_openmetrics` is set.
 pub(super) fn text(
     reading: &Reading,
     all: &Spaces,
+    page: Page,
     is_healthy: bool,
     is_openmetrics: bool,
 ) -> String {
@@ -34,11 +60,16 @@ pub(super) fn text(
         lines.extend(rows.iter().map(|row| format!("consilience_{name}{row}\n")));
     };
 
+    let problems = spaces_with_problems(reading, all);
+    let first: BTreeSet<_> = problems.iter().take(SUMMARY_SPACES_MAX).copied().collect();
+    let is_named = |name: &SpaceName| matches!(page, Page::Full) || first.contains(name);
+    let statuses = all.statuses.values().map(|space| &space.status);
+    let named: Vec<_> = statuses.filter(|space| is_named(&space.name)).collect();
+
     let space_labels = |space: &SpaceStatus| format!("space={}", quote(space.name.as_str()));
     let spaces = |value: fn(&SpaceStatus) -> u64| {
         let row = |space| format!("{{{}}} {}", space_labels(space), value(space));
-        let statuses = all.statuses.values().map(|space| &space.status);
-        statuses.map(row).collect()
+        named.iter().copied().map(row).collect()
     };
 
     add(
@@ -54,12 +85,12 @@ pub(super) fn text(
     add(
         "replicas",
         "Reachable nodes that replicate the space, including this one if it does",
-        placement_rows(all, |placement| placement.replicas),
+        placement_rows(&named, all, |placement| placement.replicas),
     );
     add(
         "unreachable_replicas",
         "Unreachable nodes that are known to replicate the space",
-        placement_rows(all, |placement| placement.unreachable),
+        placement_rows(&named, all, |placement| placement.unreachable),
     );
     add(
         "events_total",
@@ -67,9 +98,12 @@ pub(super) fn text(
         spaces(|space| space.events),
     );
     add_node(reading, is_healthy, &mut add);
+    add_totals(all, problems.len(), &mut add);
     add_peers(&reading.peers, &mut add);
     if !all.feeds.is_empty() {
-        add_feeds(&all.feeds, add);
+        let feeds = all.feeds.iter().filter(|(name, _)| is_named(name));
+        add_feeds(&feeds.collect::<Vec<_>>(), &mut add);
+        add_feed_totals(all, reading.feed_totals, add);
     }
     lines.concat() + if is_openmetrics { "# EOF\n" } else { "" }
 }
@@ -107,6 +141,16 @@ fn add_node(reading: &Reading, is_healthy: bool, mut add: impl FnMut(&str, &str,
         unlabeled(reading.free_bytes),
     );
     add(
+        "space_numbers",
+        "Numbers that the log uses for spaces, of which a tenant takes up to three",
+        unlabeled(reading.space_numbers),
+    );
+    add(
+        "space_numbers_limit",
+        "Numbers at which the node accepts no new spaces from other nodes",
+        unlabeled(Some(STORED_SPACES_MAX)),
+    );
+    add(
         "unfinished_erasures",
         "Erasure requests that this node has not carried out",
         unlabeled(reading.unfinished_erasures),
@@ -124,6 +168,40 @@ fn add_node(reading: &Reading, is_healthy: bool, mut add: impl FnMut(&str, &str,
         "configured_peer_state",
         "Always 1; the state label tells whether the configured address has answered",
         reading.configured_peers.iter().map(configured).collect(),
+    );
+}
+
+/// Passes the name, help text and rows of each sum over all spaces to `add`.
+fn add_totals(all: &Spaces, problems: usize, mut add: impl FnMut(&str, &str, Vec<String>)) {
+    let sum = |value: fn(&SpaceStatus) -> usize| {
+        let values = all.statuses.values().map(|space| value(&space.status));
+        unlabeled(Some(values.sum::<usize>()))
+    };
+
+    add(
+        "node_spaces",
+        "Spaces of the application",
+        sum(|space| usize::from(!space.name.is_internal())),
+    );
+    add(
+        "node_spaces_with_problems",
+        "Spaces that need attention, of which the summary names the first 100",
+        unlabeled(Some(problems)),
+    );
+    add(
+        "node_patterns",
+        "Patterns in all spaces",
+        sum(|space| space.patterns),
+    );
+    add(
+        "node_lost_patterns",
+        "Patterns in all spaces that cannot be read",
+        sum(|space| space.lost),
+    );
+    add(
+        "node_events_total",
+        "Changes applied to all spaces, local and remote",
+        unlabeled(Some(all.events)),
     );
 }
 
@@ -229,14 +307,18 @@ fn add_peers(peers: &[PeerStatus], mut add: impl FnMut(&str, &str, Vec<String>))
     );
 }
 
-/// Returns a row for each stored space whose placement is known.
-fn placement_rows(spaces: &Spaces, value: fn(&SpacePlacement) -> usize) -> Vec<String> {
-    let row = |space: &SpaceName| {
-        let placement = spaces.placements.get(space)?;
-        let name = quote(space.as_str());
+/// Returns a row for each of `spaces` whose placement is known.
+fn placement_rows(
+    spaces: &[&SpaceStatus],
+    all: &Spaces,
+    value: fn(&SpacePlacement) -> usize,
+) -> Vec<String> {
+    let row = |space: &&SpaceStatus| {
+        let placement = all.placements.get(&space.name)?;
+        let name = quote(space.name.as_str());
         Some(format!("{{space={name}}} {}", value(placement)))
     };
-    spaces.statuses.keys().filter_map(row).collect()
+    spaces.iter().filter_map(row).collect()
 }
 
 fn state_label(peer: &PeerStatus) -> String {
@@ -248,24 +330,17 @@ fn state_label(peer: &PeerStatus) -> String {
 }
 
 /// Passes the name, help text and rows of each metric family of cached feeds to `add`.
-fn add_feeds(
-    feeds: &BTreeMap<SpaceName, FeedReading>,
-    mut add: impl FnMut(&str, &str, Vec<String>),
-) {
+fn add_feeds(feeds: &[(&SpaceName, &FeedReading)], mut add: impl FnMut(&str, &str, Vec<String>)) {
     let label = |space: &SpaceName| format!("space={}", quote(space.as_str()));
     let each_feed = |value: fn(&FeedReading) -> u64| {
         let row = |(space, feed)| format!("{{{}}} {}", label(space), value(feed));
-        feeds.iter().map(row).collect()
+        feeds.iter().copied().map(row).collect()
     };
 
     let mut conflicts = Vec::new();
     for (space, feed) in feeds {
-        for (kind, count) in [
-            ("descriptions", feed.overlaps.descriptions),
-            ("other_meaning", feed.overlaps.other_meaning),
-            ("same_meaning", feed.overlaps.same_meaning),
-            ("same_pattern", feed.overlaps.same_pattern),
-        ] {
+        for (kind, count) in CONFLICTS {
+            let count = count(&feed.overlaps);
             conflicts.push(format!("{{{},kind=\"{kind}\"}} {count}", label(space)));
         }
     }
@@ -299,6 +374,50 @@ fn add_feeds(
         "feed_read_failures_total",
         "Listings and searches of beliefs that could not read the store",
         each_feed(|feed| feed.counters.read_failures),
+    );
+}
+
+/// Passes the name, help text and rows of each sum over all cached feeds to `add`.
+fn add_feed_totals(
+    all: &Spaces,
+    counters: FeedCounters,
+    mut add: impl FnMut(&str, &str, Vec<String>),
+) {
+    let feeds = || all.feeds.values();
+    let conflicts = CONFLICTS.map(|(kind, count)| {
+        let sum: usize = feeds().map(|feed| count(&feed.overlaps)).sum();
+        format!("{{kind=\"{kind}\"}} {sum}")
+    });
+
+    add(
+        "node_beliefs",
+        "Beliefs in all spaces",
+        unlabeled(Some(feeds().map(|feed| feed.beliefs).sum::<usize>())),
+    );
+    add(
+        "node_conflicts",
+        "Current conflicts and overlaps in all spaces, by kind",
+        conflicts.into(),
+    );
+    add(
+        "node_feed_reports_total",
+        "Reported consolidation runs of all spaces",
+        unlabeled(Some(counters.reports)),
+    );
+    add(
+        "node_feed_failures_total",
+        "Consolidation runs of all spaces that were not stored completely",
+        unlabeled(Some(counters.failures)),
+    );
+    add(
+        "node_feed_refused_patterns_total",
+        "Reported patterns of all spaces that the store rejected",
+        unlabeled(Some(counters.refused_patterns)),
+    );
+    add(
+        "node_feed_read_failures_total",
+        "Listings and searches of beliefs in all spaces that could not read the store",
+        unlabeled(Some(counters.read_failures)),
     );
 }
 

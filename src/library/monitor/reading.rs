@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::spaces::SpaceChanges;
 use crate::writer::Latencies;
-use crate::{ConfiguredPeer, PeerState, PeerStatus, SpaceName, Status};
+use crate::{ConfiguredPeer, FeedCounters, PeerState, PeerStatus, SpaceName, Status};
 
 /// The result of polling the store once.
 pub struct Reading {
@@ -18,8 +18,10 @@ pub struct Reading {
     /// The status of the store, without its spaces.
     pub status: Status,
     pub spaces: SpaceChanges,
-    /// How many of the log's space numbers are taken, or 0 if another process has the store open.
-    pub space_numbers: usize,
+    /// How many of the log's space numbers are taken. `None` if another process has the store open.
+    pub space_numbers: Option<usize>,
+    /// The sums of the counters of all cached feeds, including those of dropped spaces.
+    pub feed_totals: FeedCounters,
     /// Descriptions of the damage to the log and to internal spaces.
     pub damage: Vec<String>,
     pub peers: Vec<PeerStatus>,

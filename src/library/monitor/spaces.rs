@@ -12,7 +12,7 @@ pub struct Spaces {
     pub placements: BTreeMap<SpaceName, SpacePlacement>,
     /// For each space that has a cached feed.
     pub feeds: BTreeMap<SpaceName, FeedReading>,
-    /// The sum of the events of all spaces.
+    /// The sum of the events of all spaces, including those that were dropped meanwhile.
     pub events: u64,
     /// The spaces that have lost patterns, other than hidden ones.
     pub with_losses: BTreeSet<SpaceName>,
@@ -73,8 +73,8 @@ impl Spaces {
     pub fn apply(&mut self, changes: SpaceChanges) {
         let events = |space: Option<&SpaceReading>| space.map_or(0, |space| space.status.events);
         update(&mut self.statuses, changes.statuses, |name, old, new| {
-            self.events = self.events.wrapping_sub(events(old));
-            self.events = self.events.wrapping_add(events(new));
+            let added = events(new).saturating_sub(events(old));
+            self.events = self.events.wrapping_add(added);
             let has_losses = matches!(new, Some(new) if new.status.lost > 0 && !name.is_hidden());
             set_member(&mut self.with_losses, name, has_losses);
         });

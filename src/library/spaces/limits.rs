@@ -11,6 +11,8 @@ pub const SPACES_MAX: usize = 20_000;
 /// health check. The remaining numbers are left to its own writes, and to the tombstones of its
 /// spaces.
 pub const STORED_SPACES_MAX: usize = 3 * SPACES_MAX + 100;
+/// From this many, a store logs a warning when it creates a space: 90% of the limit.
+pub const STORED_SPACES_WARNING: usize = STORED_SPACES_MAX / 10 * 9;
 /// The most spaces that a message names.
 pub const NAMED_SPACES_MAX: usize = 10;
 

@@ -43,6 +43,7 @@ use super::starts::{StartRecord, StartRecords};
 use super::strays::remove_earlier_files;
 use super::unmarked::lacks_first_file;
 use crate::platform::environment::{self, Limit};
+use crate::spaces::{STORED_SPACES_MAX, STORED_SPACES_WARNING};
 
 /// The most bytes of memory that a replay stages. With less, the blocks of growing patterns are
 /// written to the index and read back many times.
@@ -66,6 +67,8 @@ pub struct Disk {
     /// The highest space number seen in the records scanned on open.
     highest_space: Option<u16>,
     drops: Drops,
+    /// How many space numbers were taken after this process last created a space.
+    numbers_after_creation: usize,
     /// Numbers that are known to be free. Only filled once the highest number has been used.
     free_numbers: BTreeSet<u16>,
     /// The position of the last record that was found to be damaged.
@@ -214,6 +217,7 @@ impl Disk {
             numbers: BTreeMap::new(),
             highest_space: None,
             drops: Drops::default(),
+            numbers_after_creation: 0,
             free_numbers: BTreeSet::new(),
             last_damage: None,
             starts_after_damage: BTreeMap::new(),
@@ -527,7 +531,22 @@ impl Disk {
         self.numbers.insert(name.clone(), number);
         self.drops.dropped.remove(name);
         self.save_space(number);
+        self.warn_near_limit();
         Ok(number)
+    }
+
+    /// Logs a warning the first time that few space numbers are left.
+    fn warn_near_limit(&mut self) {
+        let used = self.space_numbers();
+        let before = std::mem::replace(&mut self.numbers_after_creation, used);
+        if before < STORED_SPACES_WARNING && used >= STORED_SPACES_WARNING {
+            tracing::warn!(
+                used,
+                limit = STORED_SPACES_MAX,
+                "this node is running out of space numbers, and will then accept no new spaces \
+                 from its peers: move or drop some spaces, and run `consilience compact`"
+            );
+        }
     }
 
     /// Call this after the spaces were loaded.

@@ -54,6 +54,7 @@ struct Inner {
     on_reopen: Mutex<Option<OpenCallback>>,
     views: Arc<Views>,
     feed_counters: Mutex<BTreeMap<SpaceName, FeedCounters>>,
+    feed_totals: Mutex<FeedCounters>,
     /// The changes to `feed_counters`.
     counted: Mutex<Journal>,
     first_sync: Mutex<FirstSync>,
@@ -108,6 +109,7 @@ impl Store {
             on_reopen: Mutex::default(),
             views,
             feed_counters: Mutex::default(),
+            feed_totals: Mutex::default(),
             counted: Mutex::default(),
             first_sync: Mutex::default(),
             long_polls: Arc::default(),
@@ -239,13 +241,19 @@ impl Store {
         lock(&self.0.feed_counters).get(space).copied()
     }
 
+    /// Returns the sums of the counters of all spaces.
+    pub(crate) fn feed_totals(&self) -> FeedCounters {
+        *lock(&self.0.feed_totals)
+    }
+
     /// Returns the spaces whose counters have changed at or after `cursor`, and advances that.
     pub(crate) fn counted_spaces(&self, cursor: &mut u64) -> Vec<SpaceName> {
         lock(&self.0.counted).read(cursor)
     }
 
-    /// Changes the counters of a space, which start at zero.
-    pub(crate) fn count(&self, space: &SpaceName, update: impl FnOnce(&mut FeedCounters)) {
+    /// Increases the counters of a space, which start at zero.
+    pub(crate) fn count(&self, space: &SpaceName, update: impl Fn(&mut FeedCounters)) {
+        update(&mut lock(&self.0.feed_totals));
         update(
             lock(&self.0.feed_counters)
                 .entry(space.clone())

@@ -163,7 +163,8 @@ impl Server {
             .route("/", get(async || Html(cluster_page())))
             .route("/cluster.json", get(cluster))
             .route(HEALTH_PATH, get(health))
-            .route("/metrics", get(metrics))
+            .route("/metrics", metrics_page(Monitor::metrics))
+            .route("/metrics/summary", metrics_page(Monitor::metrics_summary))
             .route("/memories", get(start_page))
             .route("/patterns", get(async || Html(patterns_page())))
             .route("/spaces.json", reading(Memories::spaces))
@@ -339,7 +340,14 @@ fn json_response(status: StatusCode, text: String) -> Response {
     (status, [(header::CONTENT_TYPE, "application/json")], text).into_response()
 }
 
-async fn metrics(State(pages): State<Pages>, headers: HeaderMap) -> Response {
+/// Renders metrics, in `OpenMetrics` format if the flag is set.
+type RenderMetrics = fn(&Monitor, bool) -> std::result::Result<String, String>;
+
+fn metrics_page(render: RenderMetrics) -> MethodRouter<Pages> {
+    get(async move |State(pages), headers| metrics(&pages, &headers, render))
+}
+
+fn metrics(pages: &Pages, headers: &HeaderMap, render: RenderMetrics) -> Response {
     let accepted = headers
         .get(header::ACCEPT)
         .and_then(|accepted| accepted.to_str().ok());
@@ -350,7 +358,7 @@ async fn metrics(State(pages): State<Pages>, headers: HeaderMap) -> Response {
     } else {
         "text/plain; version=0.0.4; charset=utf-8"
     };
-    match pages.monitor.metrics(is_openmetrics) {
+    match render(&pages.monitor, is_openmetrics) {
         Ok(text) => (
             [(header::CONTENT_TYPE, format)],
             pages.remotes.metrics() + &text,

@@ -12,6 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 use std::thread::scope;
 
+use consilience::spaces::STORED_SPACES_WARNING;
 use itertools::Itertools;
 use tempfile::TempDir;
 
@@ -28,13 +29,14 @@ const RUNBOOKS: &str = include_str!("../../../docs/operations/runbooks.md");
 const MANUAL: &str = include_str!("../../../docs/operations/monitoring.md");
 
 /// Each scenario gets a node, which is scraped, and a second one that can be its peer.
-const SCENARIOS: [fn(&Node, &Node); 6] = [
+const SCENARIOS: [fn(&Node, &Node); 7] = [
     failing_remote,
     damaged_log,
     full_disk,
     slow_disk,
     missing_peer,
     outdated_peer,
+    many_spaces,
 ];
 
 /// Returns the values of a key in a YAML text.
@@ -71,8 +73,13 @@ fn each_alert_waits_for_its_delay() {
 
 #[test]
 #[ignore = "needs Prometheus, and root"]
-fn each_alert_fires_and_clears() {
-    let prometheus = &Prometheus::start();
+fn each_alert_fires_and_clears_on_both_pages() {
+    for page in ["/metrics/summary", "/metrics"] {
+        run_scenarios(&Prometheus::start(page));
+    }
+}
+
+fn run_scenarios(prometheus: &Prometheus) {
     scope(|scope| {
         for (index, scenario) in SCENARIOS.into_iter().enumerate() {
             let [node, peer] =
@@ -161,6 +168,35 @@ fn full_disk(node: &Node, _: &Node) {
 
     disk.resize("1g");
     ok(&store, &["cite", "tea", "episode"]);
+    node.has_no_alerts();
+}
+
+fn many_spaces(node: &Node, _: &Node) {
+    let store = consilience::Store::open(node.store()).unwrap();
+    let writer = store.writer().unwrap();
+    for number in 0..STORED_SPACES_WARNING - 20 {
+        let name = format!(".filler-{number}");
+        writer.submit_space(name.as_str().try_into().unwrap(), drop);
+    }
+    store.space(".last").unwrap();
+    drop((writer, store));
+
+    let log = node.store().with_extension("log");
+    let _served = Served::run(&mut node.command(), File::create(&log).unwrap().into());
+    node.has_no_alerts();
+    let tenants = || (0..30).map(|number| format!("tenant-{number}"));
+    for tenant in tenants() {
+        ok(&node.store(), &["--space", &tenant, "cite", "tea", "chat"]);
+    }
+    node.fires("ConsilienceSpacesRunningOut");
+    let log = fs::read_to_string(log).unwrap();
+    assert_eq!(log.matches("running out of space numbers").count(), 1);
+
+    for tenant in tenants() {
+        let drop = ["placement", "drop", &tenant, "--force", "--yes"];
+        ok(&node.store(), &drop);
+    }
+    ok(&node.store(), &["compact"]);
     node.has_no_alerts();
 }
 
@@ -305,8 +341,8 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts with the configuration in the manual.
-    fn start() -> Self {
+    /// Starts with the configuration in the manual, but scrapes `page`.
+    fn start(page: &str) -> Self {
         assert_installed("prometheus");
         let targets = (0..SCENARIOS.len()).map(http_address).join(", ");
         let config = MANUAL
@@ -314,6 +350,8 @@ impl Prometheus {
             .find_map(|block| block.strip_prefix("yaml\n"))
             .unwrap();
         let (config, _) = config.split_once("targets:").unwrap();
+        assert!(config.contains("/metrics/summary"));
+        let config = config.replace("/metrics/summary", page);
         let config = format!(
             "{config}targets: [{targets}]\nglobal: {{ scrape_interval: 1s, evaluation_interval: 1s }}"
         );

@@ -7,7 +7,7 @@
 //!
 //! A history has 30 to 90 steps, from a random subset of these kinds:
 //!
-//! - reports, manual writes, repeated citations, placed and dropped tenants, and compactions;
+//! - reports, manual writes, repeated citations, placed, idle and dropped tenants, and compactions;
 //! - removals and their undoing, retractions, deleted episodes, a retention job, and erasures;
 //! - dumps during which other steps happen, loads and restores;
 //! - pulls and catch-ups that may break off, and a shared folder;

@@ -5,6 +5,7 @@
 //! No read waits for a commit. One thread does the writes that reads leave undone (`shared.rs`),
 //! and another one takes the readings of the monitor.
 
+mod caches;
 mod shared;
 mod tenant;
 mod worker;
@@ -159,6 +160,13 @@ impl Host {
     pub fn metrics_summary(&self) -> Result<String, String> {
         self.0.readings.run_now(READ_WAIT);
         self.0.monitor.metrics_summary(false)
+    }
+
+    /// Releases the caches of idle tenants, as a background thread does once a minute.
+    #[cfg(feature = "internals")]
+    #[doc(hidden)]
+    pub fn release_idle(&self) {
+        self.0.shared.release_idle();
     }
 
     /// Finishes the reports and deletions in progress, gives the connected peers up to three

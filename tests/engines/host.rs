@@ -1,6 +1,7 @@
 //! The API for a server that has an engine.
 
 mod bad_disk;
+mod idle;
 
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};

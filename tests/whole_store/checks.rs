@@ -192,6 +192,32 @@ fn all_reads(node: &Node, tenant: usize, space: &Space) -> Result<Vec<String>, E
     reads.iter().map(|read| read()).collect()
 }
 
+/// Releases the caches of a tenant, and checks that it then gives the same answers.
+pub fn check_reload(node: &Node, tenant: usize) -> Result<(), Error> {
+    let tenant = node.host().tenant(TENANTS[tenant])?;
+    let answers = || -> Result<_, Error> {
+        let hits = [
+            tenant.recall_text("said", 100)?,
+            tenant.recall_vector(&[1.0; TOPICS + 1], 0.0, 100)?,
+        ];
+        let hits = hits.map(|hits| {
+            let beliefs: Vec<_> = hits.into_iter().map(|hit| hit.belief).collect();
+            copies::describe(&beliefs)
+        });
+        Ok((copies::describe(&tenant.beliefs()), hits))
+    };
+
+    tenant.catch_up();
+    let before = answers()?;
+    tenant.release();
+    let after = answers()?;
+    assert!(
+        before == after || node.may_have_failed(),
+        "{node}: a reloaded tenant gives other answers\n{before:?}\n{after:?}"
+    );
+    Ok(())
+}
+
 /// Checks that the health check fails if `is_damaged`, and otherwise passes.
 pub fn check_health(node: &Node, is_damaged: bool) {
     // A host that is slow to take a reading answers with its previous one.

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 use super::checks::{
     assert_opinions, check_compacted, check_dump, check_files, check_health, check_metrics,
-    check_reads, check_tenant, check_values, summary,
+    check_reads, check_reload, check_tenant, check_values, summary,
 };
 use super::node::{FAILING_READS_MAX, Node};
 use super::oracle::{Oracle, Promise, Promises, Subject};
@@ -240,6 +240,8 @@ impl Cluster {
             Action::PullPartly(peer, choice) => self.pull_partly(node, tenant, peer, choice)?,
             Action::Exchange => self.exchange(node)?,
             Action::Check => self.check(node)?,
+            Action::Release(false) => self.nodes[node].host().tenant(TENANTS[tenant])?.release(),
+            Action::Release(true) => check_reload(&self.nodes[node], tenant)?,
             Action::Restart => self.restart(node, |_| {}),
             Action::Crash(changes) => self.nodes[node].machine().changes_left = Some(changes),
             Action::FillDisk(bytes) => {

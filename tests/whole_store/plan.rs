@@ -57,6 +57,8 @@ pub enum Action {
     PullPartly(usize, usize),
     Exchange,
     Check,
+    /// The tenant releases its caches as if it were idle. With `true`, it is read again at once.
+    Release(bool),
     Restart,
     /// The process is killed after this many more changes to its log.
     Crash(usize),
@@ -72,7 +74,7 @@ pub enum Action {
 }
 
 /// One action of each kind, with its weight.
-fn actions(random: &mut Random, node: usize) -> [(Action, usize); 38] {
+fn actions(random: &mut Random, node: usize) -> [(Action, usize); 39] {
     let topic = usize::from(random.percent(25));
     let peer = (node + 1 + random.below(NODES - 1)) % NODES;
     let any = random.below(60);
@@ -115,6 +117,7 @@ fn actions(random: &mut Random, node: usize) -> [(Action, usize); 38] {
         (Action::LoseLogFileAndIndex(any), 1),
         (Action::Repair, 1),
         (Action::LoseStore, 1),
+        (Action::Release(any.is_multiple_of(3)), 4),
     ]
 }
 
@@ -188,6 +191,7 @@ pub fn random_steps(seed: u64) -> Vec<Step> {
     for (kind, (action, weight)) in actions(&mut random, 0).into_iter().enumerate() {
         let is_enabled = match action {
             Action::Pull(_) | Action::Check => true,
+            Action::Release(_) => random.percent(60),
             _ if theme(action) => true,
             Action::AddTenant(_) => kinds.last() == Some(&(kind - 1)),
             _ => random.percent(share),

@@ -5,16 +5,21 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, btree_map};
+use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use consilience_crdt::model::{EpisodeId, Part, Pattern, PatternId, Quote};
+use consilience_crdt::model::{EpisodeId, Part, Pattern, PatternId, Quote, Text};
 use itertools::{Either, Itertools};
 
+use crate::platform::environment::{Limit, lowered};
+use crate::search::{WordIndex, Words, searchable_text};
 use crate::tombstone::Threshold;
 
 /// The most episodes in the pattern of a summary.
 const SAMPLE_SIZE: usize = 100;
+/// The most patterns in a [`WordIndex`], which is built again whenever a word changes.
+const WORD_INDEX_MAX: usize = 1024;
 
 /// A [belief](crate::Space::current_beliefs) with a sample of its episodes.
 #[derive(Clone, Debug)]
@@ -39,6 +44,9 @@ pub struct BeliefSummaries {
     by_member: HashMap<PatternId, Arc<BeliefSummary>>,
     /// The threshold at which the patterns were grouped.
     pub(crate) threshold: Threshold,
+    /// Built by the first search by text. The next summaries keep it if they have the same words,
+    /// so a word leaves the index together with its text.
+    word_index: OnceLock<Arc<WordIndex>>,
 }
 
 impl BeliefSummary {
@@ -216,6 +224,34 @@ impl BeliefSummaries {
         self.by_id.is_empty()
     }
 
+    /// Returns an index of the words that the beliefs show, or `None` if they have too many members.
+    pub(crate) fn word_index(&self) -> io::Result<Option<&WordIndex>> {
+        if self.word_index.get().is_none()
+            && let Some(words) = self.words()
+        {
+            let index = Arc::new(WordIndex::new(words)?);
+            self.word_index.get_or_init(|| index);
+        }
+        Ok(self.word_index.get().map(Arc::as_ref))
+    }
+
+    /// Returns the words of each member, without the quotes of episodes that its belief lacks.
+    fn words(&self) -> Option<Vec<Words>> {
+        let members = self.by_id.len() + self.by_member.len();
+        if members > lowered(Limit::WordIndex).unwrap_or(WORD_INDEX_MAX) {
+            return None;
+        }
+
+        let mut words = Vec::with_capacity(members);
+        for belief in self.iter() {
+            let is_shown = |text: &Text| Quote::is_allowed(text, |id| belief.cites(id));
+            for member in &belief.members {
+                words.push((member.id.clone(), searchable_text(member, is_shown)));
+            }
+        }
+        Some(words)
+    }
+
     /// Summarizes beliefs, given their ids and members. Reuses the summaries that are unchanged.
     pub(super) fn updated<'a>(
         &self,
@@ -241,6 +277,12 @@ impl BeliefSummaries {
                 updated.by_member.insert(member.id.clone(), summary.clone());
             }
             updated.by_id.insert(id.clone(), summary);
+        }
+
+        if let Some(index) = self.word_index.get()
+            && updated.words().as_deref() == Some(index.words())
+        {
+            updated.word_index = self.word_index.clone();
         }
         updated
     }

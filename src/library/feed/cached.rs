@@ -5,9 +5,9 @@
 //! The overlay is filtered against the tombstones at each rebuild, and is left out if that fails,
 //! so a storage error never reveals a removed pattern.
 
-use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
+use std::{fmt, mem};
 
 use consilience_crdt::model::Pattern;
 
@@ -241,6 +241,24 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
         let mut cache = lock(&self.cache);
         cache.stored = Stored::Withheld;
         cache.is_stale = true;
+    }
+
+    /// Frees all that the next call can load again, except what is in use: see [`Feed::release`].
+    /// Frees nothing while a report is unsaved.
+    pub(crate) fn release(&self, is_recent: impl Fn(SystemTime) -> bool) {
+        let Ok(mut cache) = self.cache.try_lock() else {
+            return;
+        };
+        if !cache.unsaved.is_empty() {
+            return;
+        }
+        let stored = mem::replace(&mut cache.stored, Stored::Withheld);
+        let converted = mem::take(&mut cache.converted);
+        cache.is_stale = true;
+        drop(cache);
+
+        drop((stored, converted));
+        self.feed.release(is_recent);
     }
 
     /// Does the writes that passive reads leave undone. Returns whether none remains, so that only

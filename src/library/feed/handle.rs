@@ -1,8 +1,9 @@
 //! [`Feed`]: the handle through which an engine reports.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::{Arc, Mutex, Once};
+use std::time::SystemTime;
+use std::{fmt, mem};
 
 use consilience_crdt::model::SpaceName;
 
@@ -245,6 +246,20 @@ impl Feed {
 
         warnings.log();
         Ok(run.report)
+    }
+
+    /// Frees what the feed keeps between reports, and the views of its spaces. The next report
+    /// loads them as it would after a restart. Leaves what is locked, and the views that the
+    /// application has read at a time that `is_recent`.
+    pub(super) fn release(&self, is_recent: impl Fn(SystemTime) -> bool) {
+        let state = self
+            .state
+            .try_lock()
+            .map(|mut state| mem::take(&mut *state));
+        drop(state);
+        if self.spaces.patterns.release_view(&is_recent) {
+            self.spaces.tombstones.release_view(&is_recent);
+        }
     }
 
     /// Logs a warning, once, if the threshold `in_use` is not the configured default.

@@ -1,6 +1,7 @@
 //! The state that all tenants of a host share, and the thread that writes on behalf of their reads.
 //!
-//! That thread visits only the tenants that have changed, and those whose writes have failed.
+//! That thread visits only the tenants that have changed, and those whose writes have failed. Once
+//! a minute, another one releases the caches of idle tenants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -9,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use consilience_crdt::model::SpaceName;
 
+use super::caches::{Caches, IDLE_TIME};
 use super::worker::Worker;
-use crate::beliefs::BeliefSummary;
-use crate::feed::CachedFeed;
+use crate::platform::release_free_memory;
 use crate::store::{ChangedSpaces, Store};
 use crate::tombstone::Threshold;
 use crate::writer::{Error, ErrorKind, Result, lock};
@@ -21,8 +22,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The pause is this multiple of the time that a round took, because failed writes are expensive.
 const PAUSE_FACTOR: u32 = 4;
-
-pub type TenantFeed = Arc<CachedFeed<Arc<BeliefSummary>>>;
+/// The pause between two searches for idle tenants.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(60);
 
 pub struct Shared {
     pub quotes_episodes: bool,
@@ -31,18 +32,19 @@ pub struct Shared {
     /// Each write of a tenant holds this lock for reading.
     accepts_writes: Arc<RwLock<bool>>,
     _upkeep: Worker,
+    _releases: Worker,
 }
 
 #[derive(Default)]
 struct Feeds {
-    by_space: BTreeMap<SpaceName, TenantFeed>,
+    by_space: BTreeMap<SpaceName, Arc<Caches>>,
     /// The spaces that the next round visits, even if they have not changed.
     due: BTreeSet<SpaceName>,
 }
 
 impl Feeds {
     /// Returns the feeds to visit, given which spaces have `changed`. `None` stands for all.
-    fn take_due(&mut self, changed: Option<BTreeSet<SpaceName>>) -> Vec<(SpaceName, TenantFeed)> {
+    fn take_due(&mut self, changed: Option<BTreeSet<SpaceName>>) -> Vec<(SpaceName, Arc<Caches>)> {
         let mut due = changed.unwrap_or_else(|| self.by_space.keys().cloned().collect());
         due.extend(mem::take(&mut self.due));
         let entry = |space| Some((SpaceName::clone(space), self.by_space.get(space)?.clone()));
@@ -68,13 +70,19 @@ impl Shared {
                 changed.extend(local.retractor.outdated_erasures());
             }
             let due = lock(&all).take_due(changed);
-            for (space, feed) in due {
+            for (space, tenant) in due {
                 let accepts_writes = gate.read().unwrap_or_else(PoisonError::into_inner);
-                if *accepts_writes && !feed.catch_up() {
+                if *accepts_writes && !tenant.feed.catch_up() {
                     lock(&all).due.insert(space);
                 }
             }
             (PAUSE_FACTOR * start.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX)
+        };
+
+        let all = feeds.clone();
+        let release = move || {
+            release_idle(&all);
+            RELEASE_INTERVAL
         };
 
         Ok(Self {
@@ -83,13 +91,22 @@ impl Shared {
             feeds,
             accepts_writes,
             _upkeep: Worker::start("consilience-upkeep", PAUSE_MIN, catch_up)?,
+            _releases: Worker::start("consilience-release", RELEASE_INTERVAL, release)?,
         })
     }
 
-    /// From now on, retracts the feed's deleted episodes and retries its failed reports.
-    pub fn keep_up(&self, space: &SpaceName, feed: TenantFeed) {
-        lock(&self.feeds).by_space.insert(space.clone(), feed);
-        self.visit_soon(space);
+    /// From now on, retracts the tenant's deleted episodes, retries its failed reports, and releases
+    /// its caches when it is idle.
+    pub fn keep_up(&self, tenant: Arc<Caches>) {
+        let space = tenant.space.name.clone();
+        lock(&self.feeds).by_space.insert(space.clone(), tenant);
+        self.visit_soon(&space);
+    }
+
+    /// Does now what the background thread does once a minute.
+    #[cfg(feature = "internals")]
+    pub fn release_idle(&self) {
+        release_idle(&self.feeds);
     }
 
     /// Has the next round visit a space. Call this after a write, which may have failed.
@@ -115,5 +132,16 @@ impl Shared {
             .accepts_writes
             .write()
             .unwrap_or_else(PoisonError::into_inner) = false;
+    }
+}
+
+fn release_idle(feeds: &Mutex<Feeds>) {
+    let tenants: Vec<_> = lock(feeds).by_space.values().cloned().collect();
+    let mut has_released = false;
+    for tenant in tenants {
+        has_released |= tenant.release_if_idle(IDLE_TIME);
+    }
+    if has_released {
+        release_free_memory();
     }
 }

@@ -1,13 +1,15 @@
 //! [`Tenant`]: the reports and beliefs of one space of a host.
 
+use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use consilience_crdt::model::{EpisodeId, PatternId};
 use twox_hash::XxHash64;
 
-use super::shared::{Shared, TenantFeed};
+use super::caches::Caches;
+use super::shared::Shared;
 use crate::beliefs::BeliefSummary;
 use crate::feed::{CachedFeed, Feed, Report, with_suffix};
 use crate::process::NetworkCall;
@@ -31,47 +33,39 @@ const SUFFIX_DIGITS: usize = 8;
 ///
 /// - A large sync is being merged, and this node has written since the merge began.
 /// - The read meets damage or an I/O error, which may take a rebuild of the index.
-/// - The search index outgrows its 16 MiB of memory, and is written to a file.
+/// - The search index of a large tenant outgrows its 16 MiB of memory, and is written to a file.
 /// - The read needs a page of the index that sled has evicted, and has yet to write.
 ///
 /// A deleted episode is hidden as soon as its deletion has arrived. After the erasure of its space
 /// on another node, a tenant has no beliefs until a background thread has applied that.
 ///
+/// After half an hour without a call, a tenant releases its beliefs from memory, unless a report
+/// is unsaved. The next call loads them from the disk, and **lists no beliefs if that fails.** Until
+/// then, the metrics keep their last counts of its beliefs and conflicts.
+///
 /// A tenant that was dropped from this node has no beliefs, and ignores reports and deletions
 /// until it is added again. Clones are cheap.
 #[derive(Clone)]
-pub struct Tenant(Arc<Inner>);
+pub struct Tenant {
+    caches: Arc<Caches>,
+    shared: Arc<Shared>,
+}
 
 impl fmt::Debug for Tenant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tenant")
-            .field("name", &self.0.space.name())
+            .field("name", &self.caches.space.name())
             .finish_non_exhaustive()
     }
-}
-
-struct Inner {
-    /// A passive handle to a space that may not exist.
-    space: Space,
-    feed: TenantFeed,
-    /// Held during a report.
-    tombstones: Mutex<TombstoneIndex>,
-    shared: Arc<Shared>,
 }
 
 impl Tenant {
     pub(super) fn open(space: &Space, shared: Arc<Shared>) -> Result<Self> {
         let feed = Feed::for_tenant(space, ENGINE, shared.default_threshold)?;
-        let feed = Arc::new(CachedFeed::passive(feed, |belief| {
-            is_served(belief).then(|| belief.clone())
-        }));
-        shared.keep_up(&space.name, feed.clone());
-        Ok(Self(Arc::new(Inner {
-            space: space.passive(),
-            feed,
-            tombstones: Mutex::default(),
-            shared,
-        })))
+        let feed = CachedFeed::passive(feed, |belief| is_served(belief).then(|| belief.clone()));
+        let caches = Arc::new(Caches::new(space.passive(), feed));
+        shared.keep_up(caches.clone());
+        Ok(Self { caches, shared })
     }
 
     /// Stores what is new in a consolidation run, which may repeat the engine's entire state.
@@ -93,11 +87,11 @@ impl Tenant {
     ) -> Result<Report> {
         self.write(|| {
             // If the tombstones cannot be read, the report fails too, and counts that.
-            let tombstones = self.0.space.tombstone_snapshot().unwrap_or_default();
-            let mut index = lock(&self.0.tombstones);
+            let tombstones = self.caches.space.tombstone_snapshot().unwrap_or_default();
+            let mut index = lock(&self.caches.tombstones);
             index.rebuild(tombstones);
             let complete = |found| self.complete(found, &episode, &index);
-            let report = self.0.feed.report(run.into_iter().map(complete), ());
+            let report = self.caches.feed.report(run.into_iter().map(complete), ());
             Ok(unless_dropped(report)?.unwrap_or_default())
         })
     }
@@ -106,9 +100,10 @@ impl Tenant {
     ///
     /// Do not substitute the engine's own patterns for an empty result, because they include those
     /// that were removed. A new store with configured peers has no beliefs until its first sync.
-    /// If the store cannot be read, this logs and counts the error, and returns the last result.
+    /// If the store cannot be read, this logs and counts the error, and returns the last result
+    /// that is still in memory.
     pub fn beliefs(&self) -> Arc<[Arc<BeliefSummary>]> {
-        self.0.feed.current().beliefs
+        self.caches.serve(|caches| caches.feed.current()).beliefs
     }
 
     /// Returns the one of [`beliefs`](Self::beliefs) that has this id, or had it before a merge.
@@ -126,12 +121,16 @@ impl Tenant {
 
     /// Returns the time of the latest report: see [`crate::FeedSnapshot::updated_at`].
     pub fn updated_at(&self) -> SystemTime {
-        self.0.feed.current().updated_at
+        self.caches.serve(|caches| caches.feed.current()).updated_at
     }
 
     /// Returns up to `limit` beliefs that match the words of `text`, best first. Without
     /// [quotes](crate::ConnectionSettings::quote_episodes), a belief has only the words that the
-    /// engine has given it. The first call builds or loads a search index.
+    /// engine has given it.
+    ///
+    /// Only the words count, and the first call indexes them in memory. A tenant with more than
+    /// 1,024 patterns uses [the index of its space](crate::QueryBuilder::text) instead, in which
+    /// small beliefs that share an episode raise each other's score.
     ///
     /// A failure to read the store is also logged and counted in the metrics.
     pub fn recall_text(&self, text: &str, limit: usize) -> Result<Vec<BeliefHit>> {
@@ -139,11 +138,21 @@ impl Tenant {
         let is_match =
             |belief: &BeliefSummary| is_served(belief) && !matches_only_id(&keywords, belief);
         self.read(|space| {
-            space
-                .query()
-                .text(text)
-                .limit(limit)
-                .beliefs_where(&is_match)
+            let beliefs = space.inspect().belief_summaries()?;
+            let Some(index) = beliefs.word_index()? else {
+                let query = space.query().text(text).limit(limit);
+                return query.beliefs_where(&is_match);
+            };
+
+            let mut seen = BTreeSet::new();
+            let matches = index.matches(text)?.into_iter();
+            let hits = matches.filter_map(|(id, score)| {
+                let belief = beliefs.get(id.as_str())?;
+                let is_hit = seen.insert(belief.id()) && is_match(belief);
+                let belief = is_hit.then(|| belief.clone())?;
+                Some(BeliefHit { belief, score })
+            });
+            Ok(hits.take(limit).collect())
         })
     }
 
@@ -174,13 +183,13 @@ impl Tenant {
     /// if this node is in a cluster and does not replicate the tenant, or if its log is damaged. In
     /// the last two cases, the deletion still applies here.
     pub fn forget<E: AsRef<str>>(&self, episodes: impl IntoIterator<Item = E>) -> Result<bool> {
-        let Space { store, name, .. } = &self.0.space;
+        let Space { store, name, .. } = &self.caches.space;
         let citable = episodes
             .into_iter()
             .flat_map(|id| EpisodeId::new(id.as_ref()));
         self.write(|| {
             let can_leave = store.maintenance().retract_episodes(name, citable)?;
-            self.0.feed.discard_cache();
+            self.caches.feed.discard_cache();
             if !can_leave {
                 return Ok(false);
             }
@@ -197,13 +206,20 @@ impl Tenant {
     #[cfg(feature = "internals")]
     #[doc(hidden)]
     pub fn catch_up(&self) {
-        self.0.feed.catch_up();
+        self.caches.feed.catch_up();
+    }
+
+    /// Releases the caches as if the tenant were idle.
+    #[cfg(feature = "internals")]
+    #[doc(hidden)]
+    pub fn release(&self) {
+        self.caches.release_if_idle(std::time::Duration::ZERO);
     }
 
     /// Runs a write, and leaves the rest to the upkeep if it fails.
     fn write<T>(&self, write: impl FnOnce() -> Result<T>) -> Result<T> {
-        let result = self.0.shared.write(write);
-        self.0.shared.visit_soon(&self.0.space.name);
+        let result = self.caches.serve(|_| self.shared.write(write));
+        self.shared.visit_soon(&self.caches.space.name);
         result
     }
 
@@ -214,7 +230,7 @@ impl Tenant {
         episode: &dyn Fn(&str) -> Option<(SystemTime, String)>,
         tombstones: &TombstoneIndex,
     ) -> Observation {
-        let needs_quote = self.0.shared.quotes_episodes && found.text.is_none();
+        let needs_quote = self.shared.quotes_episodes && found.text.is_none();
         let is_excluded =
             |id| matches!(EpisodeId::new(id), Ok(id) if tombstones.erased().excludes(&id));
         let mut quote = None;
@@ -251,9 +267,9 @@ impl Tenant {
     /// Runs `read`, and logs and counts a failure of the store. Returns the default value if the
     /// space is missing or dropped.
     fn read<T: Default>(&self, read: impl FnOnce(&Space) -> Result<T>) -> Result<T> {
-        let space = &self.0.space;
+        let space = &self.caches.space;
         let result = match space.exists() {
-            Ok(true) => unless_dropped(read(space)),
+            Ok(true) => unless_dropped(self.caches.serve(|_| read(space))),
             missing => missing.map(|_| None),
         };
         if let Err(error) = &result

@@ -229,7 +229,9 @@ impl Reader {
                 if !space.exists()? {
                     return self.store.check_not_dropping(name).map(|()| false);
                 }
-                if start.elapsed() < COUNT_TIME_MAX && !space.is_storing_new_patterns() {
+                if space.is_released() {
+                    // The last counts stay until the tenant is used again.
+                } else if start.elapsed() < COUNT_TIME_MAX && !space.is_storing_new_patterns() {
                     counts.update(&space)?;
                 } else {
                     unfinished.insert(name.clone());

@@ -6,7 +6,9 @@
 //! the erased episodes only in decoded form.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use consilience_crdt::model::{Edit, Pattern, PatternId, Snapshot};
 use itertools::Either;
@@ -15,8 +17,9 @@ use super::handle::cached::View;
 use super::patterns::Partition;
 use super::space::Space;
 use crate::deletion::Shows;
+use crate::platform::environment;
 use crate::tombstone::{Erased, Sentinel, Tombstones, holds_digests};
-use crate::writer::{ErrorKind, Result, lock};
+use crate::writer::{ErrorKind, ReadMode, Result, lock};
 
 /// Reading a pattern with this many episodes again is as fast as finding out what has changed.
 const REREAD_EPISODES_MAX: usize = 32;
@@ -36,8 +39,8 @@ impl Space {
     /// since, locally or on other nodes. Damaged patterns are skipped. In a tombstone space, each
     /// call also reads the digests of all deleted episodes.
     ///
-    /// The patterns stay in memory until the store is closed or the space is dropped. For a single
-    /// pass, use [`Space::iter`].
+    /// The patterns stay in memory until the store is closed, the space is dropped, or a `Host`
+    /// releases it as an idle tenant. For a single pass, use [`Space::iter`].
     pub fn snapshot(&self) -> Result<Snapshot> {
         let (mut patterns, sentinels) = self.with_view(Episodes::Listed, |view| {
             (view.patterns.clone(), view.sentinels.clone())
@@ -76,6 +79,37 @@ impl Space {
         matches!(&lock(&view).belief_cache, Some(cache) if cache.storing.strong_count() > 0)
     }
 
+    /// Whether [`Space::release_view`] has emptied the view, so that the next read loads it.
+    pub(crate) fn is_released(&self) -> bool {
+        let view = lock(self.store.views()).get(&self.name).cloned();
+        view.is_some_and(|view| lock(&view).is_released)
+    }
+
+    /// Empties the view, unless it is locked, or a handle that is not passive has read it at a time
+    /// that `is_recent`. Returns whether the view is empty.
+    pub(crate) fn release_view(&self, is_recent: impl Fn(SystemTime) -> bool) -> bool {
+        let view = lock(self.store.views())
+            .entry(self.name.clone())
+            .or_default()
+            .clone();
+        let Ok(mut view) = view.try_lock() else {
+            return false;
+        };
+        if view.used_at.is_some_and(is_recent) {
+            return false;
+        }
+
+        let released = View {
+            is_released: true,
+            ..View::default()
+        };
+        // Freeing takes time, for which no reader should wait.
+        let old = mem::replace(&mut *view, released);
+        drop(view);
+        drop(old);
+        true
+    }
+
     /// Updates the cached view and calls `read` on it while holding its lock.
     pub(super) fn with_view<T>(
         &self,
@@ -88,6 +122,10 @@ impl Space {
             .or_default()
             .clone();
         let mut view = lock(&view);
+        view.is_released = false;
+        if self.read_mode == ReadMode::MayWrite {
+            view.used_at = Some(environment::now());
+        }
         if episodes == Episodes::Listed && !view.is_whole {
             view.is_whole = true;
             for pattern in Arc::make_mut(&mut view.patterns).values_mut() {

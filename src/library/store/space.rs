@@ -29,7 +29,7 @@ pub struct Space {
     pub(crate) name: SpaceName,
     /// The first error from a queued write since the last flush.
     pub(crate) queued_error: Arc<Mutex<Option<Error>>>,
-    read_mode: ReadMode,
+    pub(super) read_mode: ReadMode,
 }
 
 impl fmt::Debug for Space {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
+use std::time::SystemTime;
 
 use consilience_crdt::model::{PatternId, Snapshot, SpaceName};
 
@@ -30,6 +31,10 @@ pub struct View {
     pub is_local: bool,
     /// The beliefs derived from `patterns`, built on first use.
     pub belief_cache: Option<BeliefCache>,
+    /// When a handle that is not passive last read the view.
+    pub used_at: Option<SystemTime>,
+    /// Whether the view was emptied to save memory, and has not been read since.
+    pub is_released: bool,
 }
 
 /// The state of the store's first sync, as last seen by a handle.

@@ -9,7 +9,9 @@
 //! names, or else the release build.
 //!
 //! Each host is a process of its own, and they connect over the loopback interface. A tenant has
-//! five beliefs without embeddings. Times are CPU times of one host, unless they are called elapsed.
+//! five beliefs without embeddings, except in `memory`, which waits for half an hour.
+//!
+//! Times are CPU times of one host, unless they are called elapsed.
 //! Traffic is the bytes that a host receives, without TCP headers.
 #![allow(clippy::cast_precision_loss)]
 
@@ -33,6 +35,7 @@ type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 type Figures = Vec<(&'static str, f64)>;
 
 const HEALTH_CHECKS: usize = 1000;
+const SUMMARIES: usize = 100;
 const SIGN_UPS: usize = 10;
 const IDLE_TIME: Duration = Duration::from_secs(20);
 /// The time in which the hosts finish their background work.
@@ -62,6 +65,10 @@ fn measure(tenants: usize) -> Result<Figures> {
     figures.push(("an idle host, % of a core", 100.0 * idle));
     figures.push(("`health`, ms", first.time("health")? / HEALTH_CHECKS as f64));
     figures.push(("`metrics`, ms", first.time("metrics")?));
+    figures.push((
+        "`metrics_summary`, ms",
+        first.time("summary")? / SUMMARIES as f64,
+    ));
 
     let start = second.ask("received")?;
     for tenant in tenants..tenants + SIGN_UPS {

@@ -15,7 +15,7 @@ use crate::{Figures, IDLE_TIME, Result, SETTLE, SIGN_UPS};
 type Measurement = fn() -> Result<Figures>;
 
 /// The measurements, by the name that selects one on the command line.
-pub const ALL: [(&str, Measurement); 7] = [
+pub const ALL: [(&str, Measurement); 8] = [
     ("replaced", replaced_node),
     ("placed", placed_sign_up),
     ("drops", drops),
@@ -23,6 +23,7 @@ pub const ALL: [(&str, Measurement); 7] = [
     ("git", git_push),
     ("erasures", old_erasures),
     ("import", import_on_a_slow_link),
+    ("memory", memory),
 ];
 
 const TENANTS: usize = 10_000;
@@ -297,5 +298,44 @@ fn import_on_a_slow_link() -> Result<Figures> {
             early,
         ),
         ("the same after five minutes of the import, elapsed s", late),
+    ])
+}
+
+/// Each tenant has 20 beliefs with 768 dimensions, 52 episodes and a quote, and is listed and
+/// recalled once.
+fn memory() -> Result<Figures> {
+    /// A host releases a tenant after 30 minutes, and looks for idle ones once a minute.
+    const IDLE_MINUTES: usize = 32;
+    let cluster = Cluster::new(0)?;
+    let mut node = cluster.start(0, None)?;
+    let sizes = |node: &mut Node| -> Result<_> {
+        thread::sleep(SETTLE);
+        Ok((node.ask("allocated")?, node.ask("memory")?))
+    };
+
+    node.ask(&format!("serve 0 {}", TENANTS / 10))?;
+    let few = sizes(&mut node)?;
+    node.ask(&format!("serve {} {TENANTS}", TENANTS / 10))?;
+    let many = sizes(&mut node)?;
+    // Like Engram's scheduler, this repeats the run of an active tenant every few minutes.
+    for _ in 0..IDLE_MINUTES / 4 {
+        node.ask("serve 0 100")?;
+        thread::sleep(Duration::from_secs(4 * 60));
+    }
+    let idle = sizes(&mut node)?;
+
+    Ok(vec![
+        ("1,000 active tenants with embeddings, MB allocated", few.0),
+        ("the same, MB resident", few.1),
+        (
+            "10,000 active tenants with embeddings, MB allocated",
+            many.0,
+        ),
+        ("the same, MB resident", many.1),
+        (
+            "10,000 such tenants of which 100 stay active, MB allocated",
+            idle.0,
+        ),
+        ("the same, MB resident", idle.1),
     ])
 }

@@ -3,15 +3,24 @@
 use std::io::{BufWriter, Write, stdin};
 use std::ops::Range;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use std::{fs, thread};
 
-use benches::cpu_time;
+use benches::{cpu_time, random_vector};
 use consilience::{ConnectionSettings, Host, Observation};
+use fastrand::Rng;
+use peak_alloc::PeakAlloc;
 
-use crate::{HEALTH_CHECKS, Result};
+use crate::{HEALTH_CHECKS, Result, SUMMARIES};
+
+#[global_allocator]
+static ALLOCATOR: PeakAlloc = PeakAlloc;
 
 const BELIEFS: usize = 5;
+/// The shape of a tenant in the measurement of memory.
+const RICH_BELIEFS: usize = 20;
+const DIMENSIONS: usize = 768;
+const EPISODES: usize = 52;
 const REPORTING_THREADS: usize = 16;
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// The bytes of each text of an import.
@@ -40,6 +49,34 @@ fn report(host: &Host, tenant: usize) {
     let tenant = host.tenant(name(tenant)).expect("the name is valid");
     let report = tenant.report((0..BELIEFS).map(belief), |_| None);
     assert_eq!(report.expect("the disk works").changed, BELIEFS);
+}
+
+/// Reports beliefs with embeddings and quotes, and then lists and recalls them.
+fn serve_tenant(host: &Host, tenant: usize) {
+    let mut random = Rng::with_seed(tenant as u64);
+    let mut belief = |number| {
+        let vector = random_vector(&mut random, DIMENSIONS);
+        let episodes: Vec<_> = (0..EPISODES)
+            .map(|_| format!("{:036x}", random.u128(..)))
+            .collect();
+        let belief = Observation::new(format!("belief-{number}")).episodes(episodes);
+        belief.vector(&vector).confidence(0.5)
+    };
+    let run: Vec<_> = (0..RICH_BELIEFS).map(&mut belief).collect();
+    let episode = |id: &str| {
+        let words = format!("ordered tea {} at shop {} last week", &id[30..], &id[33..]);
+        Some((SystemTime::now(), words))
+    };
+
+    let tenant = host.tenant(name(tenant)).expect("the name is valid");
+    let report = tenant.report(run, episode).expect("the disk works");
+    assert!(report.refused.is_empty());
+    assert_eq!(tenant.beliefs().len(), RICH_BELIEFS);
+    let by_text = tenant.recall_text("tea", 10);
+    let by_vector = tenant.recall_vector(&[1.0; DIMENSIONS], -1.0, 10);
+    for hits in [by_text, by_vector] {
+        assert_eq!(hits.expect("the disk works").len(), 10);
+    }
 }
 
 /// Writes random texts of `bytes` bytes in all.
@@ -71,6 +108,7 @@ fn execute(host: &Host, folder: &Path, command: &str, numbers: &[usize]) -> Resu
             return Ok(peers.iter().map(|peer| peer.traffic.received as f64).sum());
         }
         ("memory", []) => return Ok(process_figure("status", "VmRSS:")? * 1024.0 / 1e6),
+        ("allocated", []) => return Ok(ALLOCATOR.current_usage() as f64 / 1e6),
         ("written", []) => return process_figure("io", "wchar:"),
         ("patterns", &[tenant]) => {
             let space = store.existing_space(name(tenant));
@@ -78,6 +116,9 @@ fn execute(host: &Host, folder: &Path, command: &str, numbers: &[usize]) -> Resu
         }
         ("report", &[first, end]) => {
             in_parallel(first..end, REPORTING_THREADS, |tenant| report(host, tenant));
+        }
+        ("serve", &[first, end]) => {
+            in_parallel(first..end, 2, |tenant| serve_tenant(host, tenant));
         }
         ("cite", &[tenant, episode]) => {
             let space = store.space(name(tenant))?;
@@ -96,6 +137,11 @@ fn execute(host: &Host, folder: &Path, command: &str, numbers: &[usize]) -> Resu
             }
         }
         ("metrics", []) => drop(host.metrics()?),
+        ("summary", []) => {
+            for _ in 0..SUMMARIES {
+                host.metrics_summary()?;
+            }
+        }
         ("backup", []) => {
             let mut file = BufWriter::new(fs::File::create(folder.join("backup"))?);
             store.dump(&mut file)?;

@@ -49,6 +49,7 @@ impl Cluster {
             .spawn()?;
         let settings = json!({
             "key_file": self.folder.path().join("key"),
+            "quote_episodes": true,
             "listen": [address(number)],
             "peers": self.peers.iter().copied().map(address).collect::<Vec<_>>(),
             "spaces": placed.map(|tenants| tenants.into_iter().map(name).collect::<Vec<_>>()),

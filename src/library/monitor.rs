@@ -656,6 +656,7 @@ mod tests {
                 beliefs: 0,
                 awaits_tombstones: false,
                 overlaps: crate::Overlaps::default(),
+                failed_at: None,
             },
         );
         let names = |text: &str, prefix| {
@@ -692,6 +693,7 @@ mod tests {
                 beliefs: 3,
                 awaits_tombstones: false,
                 overlaps: crate::Overlaps::default(),
+                failed_at: (counters.failures > 0).then(Instant::now),
             };
             let has_root = true;
             spaces.feeds.insert(name.clone(), feed);

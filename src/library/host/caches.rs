@@ -37,15 +37,10 @@ impl Caches {
         }
     }
 
-    /// Runs a call of the server, which keeps the tenant from being idle.
-    pub fn serve<T>(&self, call: impl FnOnce(&Self) -> T) -> T {
-        let was_released = lock(&self.used_at).replace(environment::now()).is_none();
-        let result = call(self);
-        if was_released {
-            // The monitor has skipped the changes meanwhile, and now counts the beliefs again.
-            self.space.store.count(&self.space.name, |_| {});
-        }
-        result
+    /// Records a call of the server, which keeps the tenant from being idle.
+    pub fn touch(&self) -> &Self {
+        *lock(&self.used_at) = Some(environment::now());
+        self
     }
 
     /// Releases the caches if the tenant has had no call for `idle_time`. Returns whether it has

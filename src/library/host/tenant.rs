@@ -103,7 +103,7 @@ impl Tenant {
     /// If the store cannot be read, this logs and counts the error, and returns the last result
     /// that is still in memory.
     pub fn beliefs(&self) -> Arc<[Arc<BeliefSummary>]> {
-        self.caches.serve(|caches| caches.feed.current()).beliefs
+        self.caches.touch().feed.current().beliefs
     }
 
     /// Returns the one of [`beliefs`](Self::beliefs) that has this id, or had it before a merge.
@@ -121,7 +121,7 @@ impl Tenant {
 
     /// Returns the time of the latest report: see [`crate::FeedSnapshot::updated_at`].
     pub fn updated_at(&self) -> SystemTime {
-        self.caches.serve(|caches| caches.feed.current()).updated_at
+        self.caches.touch().feed.current().updated_at
     }
 
     /// Returns up to `limit` beliefs that match the words of `text`, best first. Without
@@ -218,7 +218,8 @@ impl Tenant {
 
     /// Runs a write, and leaves the rest to the upkeep if it fails.
     fn write<T>(&self, write: impl FnOnce() -> Result<T>) -> Result<T> {
-        let result = self.caches.serve(|_| self.shared.write(write));
+        self.caches.touch();
+        let result = self.shared.write(write);
         self.shared.visit_soon(&self.caches.space.name);
         result
     }
@@ -267,9 +268,9 @@ impl Tenant {
     /// Runs `read`, and logs and counts a failure of the store. Returns the default value if the
     /// space is missing or dropped.
     fn read<T: Default>(&self, read: impl FnOnce(&Space) -> Result<T>) -> Result<T> {
-        let space = &self.caches.space;
+        let space = &self.caches.touch().space;
         let result = match space.exists() {
-            Ok(true) => unless_dropped(self.caches.serve(|_| read(space))),
+            Ok(true) => unless_dropped(read(space)),
             missing => missing.map(|_| None),
         };
         if let Err(error) = &result

@@ -147,7 +147,7 @@ fn add_node(reading: &Reading, is_healthy: bool, mut add: impl FnMut(&str, &str,
     );
     add(
         "space_numbers_limit",
-        "Numbers at which the node accepts no new spaces from other nodes",
+        "Numbers at which the health check fails",
         unlabeled(Some(STORED_SPACES_MAX)),
     );
     add(

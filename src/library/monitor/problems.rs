@@ -1,19 +1,22 @@
 //! Chooses the spaces that the summary of the metrics names.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use consilience_crdt::model::SpaceName;
 
 use super::reading::Reading;
 use super::spaces::Spaces;
 
+/// A failed report or read counts as a problem for this long.
+const FAILURE_LIFETIME: Duration = Duration::from_secs(3600);
+
 /// Returns the spaces that need attention, those with the most serious problems first.
 pub fn spaces_with_problems<'a>(reading: &'a Reading, all: &'a Spaces) -> Vec<&'a SpaceName> {
     let lost = all.statuses.iter().filter(|(_, each)| each.status.lost > 0);
-    let failing = all.feeds.iter().filter(|(_, feed)| {
-        let counters = feed.counters;
-        counters.failures + counters.read_failures > 0
-    });
+    let is_recent = |at: Instant| at.elapsed() < FAILURE_LIFETIME;
+    let failing = all.feeds.iter();
+    let failing = failing.filter(|(_, feed)| feed.failed_at.is_some_and(is_recent));
     let unreachable = all
         .placements
         .iter()

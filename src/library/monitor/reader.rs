@@ -59,6 +59,9 @@ struct BeliefCounts {
     overlaps: Overlaps,
     counted_in: Weak<BeliefSummaries>,
     checked_at: Option<Instant>,
+    /// The failed reports and reads so far, and when a reading last found more of them.
+    failures: u64,
+    failed_at: Option<Instant>,
 }
 
 impl BeliefCounts {
@@ -224,13 +227,20 @@ impl Reader {
         for (name, counters) in due {
             let space = self.store.handle_of(name.clone()).passive();
             let counts = self.counts.entry(name.clone()).or_default();
+            let failures = counters.failures + counters.read_failures;
+            if mem::replace(&mut counts.failures, failures) < failures {
+                counts.failed_at = Some(start);
+            }
             let mut read = || {
                 // A new tenant has counters before it has a space.
                 if !space.exists()? {
                     return self.store.check_not_dropping(name).map(|()| false);
                 }
                 if space.is_released() {
-                    // The last counts stay until the tenant is used again.
+                    // The last counts stay until the tenant is used again, unless it was erased.
+                    if space.is_empty()? {
+                        (counts.beliefs, counts.overlaps) = Default::default();
+                    }
                 } else if start.elapsed() < COUNT_TIME_MAX && !space.is_storing_new_patterns() {
                     counts.update(&space)?;
                 } else {
@@ -247,6 +257,7 @@ impl Reader {
                 beliefs: counts.beliefs,
                 awaits_tombstones,
                 overlaps: counts.overlaps,
+                failed_at: counts.failed_at,
             });
             feeds.entries.insert(name.clone(), feed);
         }

@@ -1,6 +1,7 @@
 //! The monitor's state of each space, which every reading updates with its changes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
 use crate::{FeedCounters, Overlaps, SpaceName, SpacePlacement, SpaceStatus};
 
@@ -33,6 +34,8 @@ pub struct FeedReading {
     /// Whether the feed shows nothing until a peer has sent the removals back.
     pub awaits_tombstones: bool,
     pub overlaps: Overlaps,
+    /// When a report or a read last failed.
+    pub failed_at: Option<Instant>,
 }
 
 /// The changes to one map of [`Spaces`].

@@ -58,8 +58,8 @@ const FORMAT: u32 = 6;
 /// The blocks of the file are small and cached, because the boost of one query looks up 200 rows.
 const BLOCK_BYTES: u16 = 4096;
 /// The estimated memory of an unsaved row besides its content, in bytes: its slot in the map,
-/// unused slots, and two allocations.
-const ENTRY_OVERHEAD: usize = 110;
+/// an unused slot, because keys arrive in order, and two allocations.
+const ENTRY_OVERHEAD: usize = 150;
 /// The estimated memory for each block of the file, in bytes. The cache of blocks has its own limit.
 const BLOCK_OVERHEAD: usize = 80;
 /// Looking up one row takes about as long as scanning this many.

@@ -122,7 +122,10 @@ impl Space {
             .or_default()
             .clone();
         let mut view = lock(&view);
-        view.is_released = false;
+        if mem::take(&mut view.is_released) && self.store.feed_counters(&self.name).is_some() {
+            // The monitor has skipped the changes meanwhile, and now counts the beliefs again.
+            self.store.count(&self.name, |_| {});
+        }
         if self.read_mode == ReadMode::MayWrite {
             view.used_at = Some(environment::now());
         }

@@ -120,8 +120,16 @@ fn the_monitor_keeps_its_counts_until_the_tenant_is_used_again() {
     until(|| server.has_metric(r#"consilience_patterns{space="s"} 2"#));
     assert!(server.has_metric(r#"consilience_beliefs{space="s"} 1"#));
 
+    // A deletion is a call that loads no beliefs.
+    server.tenant.forget(["unknown"]).unwrap();
+    assert!(server.has_metric(r#"consilience_beliefs{space="s"} 1"#));
     assert_eq!(server.tenant.beliefs().len(), 2);
     until(|| server.has_metric(r#"consilience_beliefs{space="s"} 2"#));
+
+    server.pass(31);
+    let maintenance = server.host.store().maintenance();
+    maintenance.erase_space("s", Duration::ZERO).unwrap();
+    until(|| server.has_metric(r#"consilience_beliefs{space="s"} 0"#));
 }
 
 #[test]

@@ -60,6 +60,9 @@ impl Indexes {
         let mut end = end_of(&self.writer, space)?;
         let slot = self.slot(space);
         slot.is_searched.store(true, Ordering::Relaxed);
+        if occasion == Occasion::Serving {
+            slot.is_served.store(true, Ordering::Relaxed);
+        }
 
         let mut attempt = || loop {
             {
@@ -105,7 +108,11 @@ impl Indexes {
         if lock(&self.slots).was_evicted_at(space, end) {
             return Ok(());
         }
+        let is_new = lock(&self.slots).get(space).is_none();
         let slot = self.slot(space);
+        if is_new {
+            self.record_use(space, &slot, occasion);
+        }
         let clears = slot.clears.load(Ordering::Relaxed);
         let is_cancelled =
             || stop.load(Ordering::Relaxed) || slot.clears.load(Ordering::Relaxed) != clears;
@@ -150,7 +157,7 @@ impl Indexes {
             let Ok(mut index) = slot.index.try_write() else {
                 continue;
             };
-            if occasion != Occasion::Serving {
+            if occasion != Occasion::Serving && !slot.is_served.load(Ordering::Relaxed) {
                 self.save_for_later(&space, &slot, &mut index);
             }
             lock(&self.slots).evict(&space, &slot, index.cursor);
@@ -217,7 +224,13 @@ impl Indexes {
     }
 
     fn slot(&self, space: &SpaceName) -> Arc<Slot> {
-        lock(&self.slots).get_or_open(space, || self.open(space).unwrap_or_default())
+        let slot = lock(&self.slots).get_or_create(space);
+        slot.opening.get_or_init(|| {
+            // With the lock held, an erasure either deletes the file first, or clears the result.
+            let mut index = slot.write();
+            *index = self.open(space).unwrap_or_default();
+        });
+        slot
     }
 
     fn open(&self, space: &SpaceName) -> Option<SearchIndex> {

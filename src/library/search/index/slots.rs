@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use consilience_crdt::model::SpaceName;
 use itertools::Itertools;
@@ -21,10 +21,14 @@ const BUDGET: usize = 256_000_000;
 #[derive(Default)]
 pub struct Slot {
     pub index: RwLock<SearchIndex>,
+    /// Opens the saved index, without the lock that all slots share.
+    pub opening: OnceLock<()>,
     /// The percentage of the running update that is done.
     pub progress: Mutex<Option<u8>>,
     /// Whether this process has searched the space.
     pub is_searched: AtomicBool,
+    /// Whether a server's request has searched it. Such a request must not wait for a save.
+    pub is_served: AtomicBool,
     /// How often the index has been cleared. A change cancels a background update.
     pub clears: AtomicUsize,
 }
@@ -72,17 +76,10 @@ impl Slots {
         Some(self.entries.get(space)?.slot.clone())
     }
 
-    pub fn get_or_open(
-        &mut self,
-        space: &SpaceName,
-        open: impl FnOnce() -> SearchIndex,
-    ) -> Arc<Slot> {
+    pub fn get_or_create(&mut self, space: &SpaceName) -> Arc<Slot> {
         self.evicted.remove(space);
         let entry = self.entries.entry(space.clone()).or_insert_with(|| Entry {
-            slot: Arc::new(Slot {
-                index: RwLock::new(open()),
-                ..Slot::default()
-            }),
+            slot: Arc::default(),
             bytes: 0,
             used_at: self.clock,
         });
@@ -172,7 +169,7 @@ mod tests {
 
     /// Uses an index, and returns the names of those that remain.
     fn search(slots: &mut Slots, space: &str, bytes: usize) -> String {
-        slots.get_or_open(&name(space), SearchIndex::default);
+        slots.get_or_create(&name(space));
         for (space, slot) in slots.record_use(&name(space), bytes) {
             slots.evict(&space, &slot, None);
         }

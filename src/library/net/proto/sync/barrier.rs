@@ -43,8 +43,6 @@ const RELAYS_PER_PEER_MAX: usize = 16;
 const RELAY_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// How long a barrier in a large cluster waits for the overlay to open a missing link.
 const OVERLAY_SETTLE: Duration = Duration::from_secs(5);
-/// How long a neighbor may take to create a space before a barrier asks it why.
-const INQUIRY_DELAY: Duration = Duration::from_secs(1);
 /// The most lagging nodes that a round collects by name.
 const NAMES_MAX: usize = 16;
 /// The number of recent waves whose spaces are remembered.
@@ -489,8 +487,8 @@ impl Barrier {
         }
 
         spaces.absent(&node).next()?;
-        if node.peer.accepts_control() && cx.now.since(self.started) >= INQUIRY_DELAY {
-            self.inquiries.ask(*id, cluster, cx);
+        if node.peer.accepts_control() {
+            self.inquiries.ask(*id, self.started, cluster, cx);
         }
         self.inquiries.problem(id)
     }

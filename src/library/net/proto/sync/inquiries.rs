@@ -5,6 +5,7 @@
 //! never counts for the barrier.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use libp2p::PeerId;
 
@@ -19,21 +20,33 @@ pub fn full_store_problem() -> String {
     format!("some spaces do not sync: a node stores at most {SPACES_MAX}")
 }
 
-/// The inquiries of one barrier, at most one for each neighbor.
+/// How long a neighbor may take to create a space before a barrier asks it why.
+const DELAY: Duration = Duration::from_secs(1);
+
+/// The last inquiry of one barrier to each neighbor.
 #[derive(Default)]
 pub struct Inquiries(BTreeMap<PeerId, Inquiry>);
 
 struct Inquiry {
     id: u64,
+    sent: Instant,
     is_full: bool,
 }
 
 impl Inquiries {
-    /// Asks a neighbor, unless it has been asked.
-    pub fn ask(&mut self, peer: PeerId, cluster: &Cluster, cx: &mut Context) {
-        if self.0.contains_key(&peer) {
+    /// Asks a neighbor whenever the age of the barrier, which began at `started`, has doubled. Its
+    /// store may fill up meanwhile, and a message can be lost.
+    pub fn ask(&mut self, peer: PeerId, started: Instant, cluster: &Cluster, cx: &mut Context) {
+        let due = match self.0.get(&peer) {
+            Some(last) if last.is_full => return,
+            Some(last) => last.sent + (last.sent - started),
+            None => started + DELAY,
+        };
+        let sent = cx.now.instant;
+        if sent < due {
             return;
         }
+
         let id = cx.unique_id();
         let request = ControlMessage::BarrierRequest {
             id,
@@ -41,7 +54,8 @@ impl Inquiries {
             same_spaces_only: true,
         };
         if cluster.peers.send(peer, request, cx) {
-            self.0.insert(peer, Inquiry { id, is_full: false });
+            let is_full = false;
+            self.0.insert(peer, Inquiry { id, sent, is_full });
         }
     }
 

@@ -382,13 +382,6 @@ fn spaces_that_are_added_and_dropped_lose_no_write_in_many_histories() {
 
 #[test]
 #[ignore = "slow"]
-fn unless_withheld_announcements_are_forwarded_a_node_misses_one() {
-    let bug = PlantedBug::Without(Safeguard::ForwardWithheld);
-    assert_is_noticed(bug, sparse_rebalancing, "no convergence");
-}
-
-#[test]
-#[ignore = "slow"]
 fn barriers_and_replica_counts_cover_the_spaces_that_an_earlier_version_no_longer_lists() {
     for seed in [5_000_542, 5_000_736] {
         assert_rebalances(sign_ups(seed));

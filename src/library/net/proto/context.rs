@@ -42,9 +42,6 @@ pub enum Safeguard {
     /// A node that forgets or ignores a neighbor's offers closes their stream. Otherwise the
     /// neighbor would never send its list again.
     CloseIgnoredStreams,
-    /// A neighbor that loses its link to a node gets that node's announcement. Otherwise it could
-    /// keep an outdated one.
-    ForwardWithheld,
     /// A barrier's request counts as failed when its stream is reset. Otherwise the barrier would
     /// succeed without the reply.
     FailLostReplies,

@@ -22,7 +22,7 @@ use libp2p::PeerId;
 use super::directory::{ANNOUNCEMENTS_MAX, LIFETIME_MS};
 use super::selection::SpaceSelection;
 use crate::net::proto::cluster::Cluster;
-use crate::net::proto::context::{Context, Safeguard};
+use crate::net::proto::context::Context;
 use crate::net::proto::input::ControlLevel;
 use crate::net::proto::links::overlay::NodeKey;
 use crate::net::proto::links::peer::Peer;
@@ -219,7 +219,7 @@ impl Placement {
         }
 
         for author in changed {
-            self.forward(author, from, cluster, cx);
+            self.forward(author, from, cluster);
         }
         affects_partners
     }
@@ -269,7 +269,7 @@ impl Placement {
     }
 
     /// Queues a new announcement, which `source` has sent, for the other neighbors.
-    fn forward(&mut self, author: PeerId, source: PeerId, cluster: &mut Cluster, cx: &Context) {
+    fn forward(&mut self, author: PeerId, source: PeerId, cluster: &mut Cluster) {
         let node = node_key(&author);
         for id in cluster.peers.select(Peer::accepts_placement) {
             let Some(peer) = cluster.peers.get_mut(&id).filter(|_| id != source) else {
@@ -277,11 +277,7 @@ impl Placement {
             };
             let gets_it_from_author = author == source && peer.neighbors().any(|id| id == author);
             match peer.link_mut() {
-                Some(link) if gets_it_from_author => {
-                    if cx.is_enabled(Safeguard::ForwardWithheld) {
-                        link.withheld_announcements.insert(author);
-                    }
-                }
+                Some(link) if gets_it_from_author => _ = link.withheld_announcements.insert(author),
                 _ => _ = self.outboxes.entry(id).or_default().nodes.insert(node),
             }
         }
@@ -316,5 +312,80 @@ impl Placement {
             }
         }
         batch
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use consilience_crdt::model::ReplicaId;
+
+    use super::*;
+    use crate::net::proto::ids::ConnectionId;
+    use crate::net::proto::links::peers::Peers;
+    use crate::net::proto::time::Now;
+    use crate::net::proto::wire::{Contact, Hello, NodeInfo};
+
+    fn contact(id: PeerId) -> Contact {
+        let addresses = Vec::new();
+        Contact { id, addresses }
+    }
+
+    fn hello(neighbors: &[PeerId]) -> Hello {
+        Hello {
+            name: String::new(),
+            all_spaces: false,
+            peers: neighbors.iter().copied().map(contact).collect(),
+        }
+    }
+
+    /// Returns a cluster in which this node has a link to `neighbor`, which has one to `author`.
+    fn linked(neighbor: PeerId, author: PeerId) -> Cluster {
+        let now = Now {
+            instant: Instant::now(),
+            wall: SystemTime::now(),
+        };
+        let own = NodeInfo {
+            contact: contact(PeerId::random()),
+            name: String::new(),
+            zone: String::new(),
+            replica: ReplicaId(1),
+            spaces: 0,
+        };
+        let cx = &mut Context::new(now, 1, None);
+        #[allow(clippy::default_trait_access)]
+        let mut peers = Peers::new(own.contact.id, Vec::new(), Default::default(), cx);
+
+        let peer = peers.get_or_insert(neighbor);
+        let address = "/ip4/10.0.0.1/tcp/1".parse().unwrap();
+        peer.add_connection(ConnectionId(1), address, true, now.instant);
+        peer.accept(ConnectionId(1), &[], now);
+        peer.link_mut().unwrap().control = Some(ControlLevel::Placement);
+        peer.set_hello(hello(&[author]));
+        Cluster::new(own, peers, now)
+    }
+
+    #[test]
+    fn an_announcement_is_withheld_only_while_a_neighbor_gets_it_from_its_author() {
+        let [neighbor, author, relay] = [(); 3].map(|()| PeerId::random());
+        let is_queued = |placement: &Placement| {
+            let outbox = placement.outboxes.get(&neighbor);
+            outbox.is_some_and(|outbox| outbox.nodes.contains(&node_key(&author)))
+        };
+
+        let mut placement = Placement::default();
+        placement.forward(author, relay, &mut linked(neighbor, author));
+        assert!(is_queued(&placement));
+
+        let (mut placement, mut cluster) = (Placement::default(), linked(neighbor, author));
+        placement.forward(author, author, &mut cluster);
+        let peer = cluster.peers.get_mut(&neighbor).unwrap();
+        placement.on_hello(neighbor, peer);
+        assert!(!is_queued(&placement));
+
+        peer.set_hello(hello(&[relay]));
+        placement.on_hello(neighbor, peer);
+        assert!(is_queued(&placement));
     }
 }

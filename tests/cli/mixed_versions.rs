@@ -5,6 +5,7 @@
 mod losses;
 mod placement;
 mod retention;
+mod tables;
 mod tenants;
 
 use std::fs::{self, File};

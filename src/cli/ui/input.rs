@@ -2,7 +2,9 @@
 
 mod cells;
 mod detect;
+mod episodes;
 mod lists;
+mod rows;
 mod table;
 
 use std::fs::File;
@@ -15,7 +17,8 @@ use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::bufread::MultiGzDecoder;
 
 pub use self::detect::detect_observations;
-pub use self::table::{BYTE_ORDER_MARK, into_json};
+pub use self::rows::BYTE_ORDER_MARK;
+pub use self::table::into_json;
 use super::output::progress;
 use crate::failure::{Code, Context, Failure, Result, require};
 

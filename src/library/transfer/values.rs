@@ -256,7 +256,13 @@ impl<'a> Values<'a> {
         } else {
             format!("; unknown fields: {names}")
         };
-        let what = format!("line {line}: {what} at column {column}{hint}{names}");
+        // A line of JSON Lines that is not closed is noticed only where the next one starts.
+        let is_unclosed = error.is_syntax() && error.line() == 2 && error.column() == 1;
+        let what = if is_unclosed && is_at_token("{") {
+            format!("line {}: the object is not closed", self.start.line)
+        } else {
+            format!("line {line}: {what} at column {column}{hint}{names}")
+        };
         Error::new(ErrorKind::Invalid, what)
     }
 }

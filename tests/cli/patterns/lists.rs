@@ -1,5 +1,6 @@
 //! `load` recognizes a user's own file, and reads its lists. `lists/export.py` writes the tables.
 
+use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 
@@ -101,6 +102,7 @@ fn brackets_make_a_list_only_if_one_pair_encloses_the_cell() {
         (r#"["\ud83c\udf75", 7]"#, json!(["7", "🍵"])),
         ("frozenset({'a'})", json!(["a"])),
         ("\\N", json!([])),
+        ("{{name}}", json!(["{{name}}"])),
     ] {
         assert_eq!(load(table(cell))[0]["episodes"], episodes, "{cell}");
     }
@@ -118,12 +120,139 @@ fn brackets_make_a_list_only_if_one_pair_encloses_the_cell() {
         "[a,,b]",
         "[a; b]",
         "['a'],['b']",
-        "array(['a', 'b'])",
+        "array(['a', ..., 'b'])",
         "['a', 'b]",
     ] {
         fs::write(file, table(cell)).unwrap();
         let said = fails(store, 14, &["load", file.to_str().unwrap()]);
         assert!(said.contains("column episodes"), "{cell}: {said}");
+    }
+}
+
+/// Loads a table, and returns its warnings and the sorted values of a field in all patterns.
+fn load_field(table: &str, field: &str) -> (String, Value) {
+    let folder = tempfile::tempdir().unwrap();
+    let [store, file] = &["store", "file"].map(|name| folder.path().join(name));
+    fs::write(file, table).unwrap();
+    let said = fails(
+        store,
+        0,
+        &["load", "--as-observations", file.to_str().unwrap()],
+    );
+    let values = load(table).into_iter().map(|mut row| row[field].take());
+    (said, values.collect())
+}
+
+/// Like [`load_field`], for a table with these cells of episodes.
+fn load_episodes(cells: &[&str]) -> (String, Value) {
+    let mut table = String::from("pattern,episodes,confidence\n");
+    for (row, cell) in cells.iter().enumerate() {
+        writeln!(table, "p{row},\"{}\",0.5", cell.replace('"', "\"\"")).unwrap();
+    }
+    load_field(&table, "episodes")
+}
+
+#[test]
+fn a_column_keeps_all_of_its_braces_or_none() {
+    let upper = "3F2504E0-4F89-11D3-9A0C-0305E82C3301";
+    let lower = &upper.to_lowercase();
+    let [big, small] = &[upper, lower].map(|id| format!("{{{id}}}"));
+    for (cells, expected) in [
+        (&[&**big][..], json!([[big]])),
+        (&[small], json!([[lower]])),
+        (&[small, big], json!([[small], [big]])),
+        (&[small, "{a}; {b}"], json!([[small], ["{a}", "{b}"]])),
+        (&[small, r#"["{a}"]"#], json!([[small], ["{a}"]])),
+        (&[big, "{a,b}"], json!([[upper], ["a", "b"]])),
+        (&[big, "{}"], json!([[upper], []])),
+        (&["{{a}}", "{b}"], json!([["{{a}}"], ["b"]])),
+    ] {
+        assert_eq!(load_episodes(cells), (String::new(), expected), "{cells:?}");
+    }
+
+    let (said, episodes) = load_episodes(&["{a}; {b}", "{a,c}"]);
+    assert_eq!(episodes, json!([["a", "b"], ["a", "c"]]));
+    assert!(said.contains("row 2, column episodes") && said.contains("lost its braces"));
+}
+
+#[test]
+fn printed_objects_are_read_as_they_were_meant_or_kept_with_a_warning() {
+    for cell in [
+        "<IntegerArray>\n[1, 2]\nLength: 2, dtype: Int64",
+        "<ArrowStringArray>\n['1', '2']\nLength: 2, dtype: str",
+        "['1', '2']\nCategories (3, object): ['1', '2', '3']",
+        "array(['1', '2'], dtype='<U1')",
+        "Index([1, 2], dtype='int64')",
+        "dict_keys([1, 2])",
+        "{UUID('1'), UUID('2')}",
+        "[Decimal('1'), ObjectId('2')]",
+        "UUID('1'); np.int64(2)",
+    ] {
+        let expected = (String::new(), json!([["1", "2"]]));
+        assert_eq!(load_episodes(&[cell]), expected, "{cell}");
+    }
+
+    for cell in ["412.0", "nan", "<Episode object at 0x7f>"] {
+        let (said, episodes) = load_episodes(&["e", cell, cell]);
+        assert_eq!(episodes, json!([["e"], [cell], [cell]]));
+        let warning = format!("warning: row 3, column episodes: \"{cell}\"");
+        assert!(
+            said.contains(&warning) && said.contains("such cells: 2"),
+            "{said}"
+        );
+    }
+    let (said, _) = load_episodes(&["<IntegerArray>\n[1, <NA>]\nLength: 2, dtype: Int64"]);
+    assert!(said.contains("looks like a printed object"), "{said}");
+}
+
+#[test]
+fn a_null_is_a_missing_text_only_with_tabs() {
+    let table = "pattern\tepisodes\tconfidence\ttext\np\te\t1\t\\N\n";
+    assert_eq!(load_field(table, "text").1, json!([null]));
+    assert_eq!(
+        load_field(&table.replace('\t', ","), "text").1,
+        json!(["\\N"])
+    );
+
+    let (said, texts) = load_field("pattern\ttext\np\t\\N\n", "text");
+    assert!(
+        texts == json!(["\\N"]) && said.contains("row 2, column text"),
+        "{said}"
+    );
+}
+
+#[test]
+fn source_episodes_fail_no_row_that_has_a_text() {
+    let table = "pattern,source_episodes,source_episodes,text\np,[a,x,tea\nq,b,y,rain\n";
+    let (said, episodes) = load_field(table, "episodes");
+    assert_eq!(episodes, json!([[], ["b"]]));
+    assert!(said.contains("row 2, column source_episodes") && said.contains("skipped"));
+
+    let folder = tempfile::tempdir().unwrap();
+    let [store, file] = &["store", "file"].map(|name| folder.path().join(name));
+    fs::write(file, "pattern,source_episodes,confidence\np,[a,1\n").unwrap();
+    fails(store, 14, &["load", file.to_str().unwrap()]);
+}
+
+#[test]
+fn a_broken_first_line_of_observations_is_named() {
+    let folder = tempfile::tempdir().unwrap();
+    let [store, file] = &["store", "file"].map(|name| folder.path().join(name));
+    for first in [
+        r#"{"pattern": "a", "text": "x""#,
+        r#"{"pattern": "a", "text": "x}"#,
+        r#"{"pattern": "a", "text": x}"#,
+        "{'pattern': 'a', 'text': 'x'}",
+    ] {
+        for rest in ["", "{\"pattern\": \"b\", \"text\": \"y\"}\n"] {
+            fs::write(file, format!("{first}\n{rest}")).unwrap();
+            let said = fails(store, 14, &["load", file.to_str().unwrap()]);
+            let error = said.lines().last().unwrap();
+            assert!(
+                error.contains("line 1:") && !error.contains("dump"),
+                "{said}"
+            );
+        }
     }
 }
 

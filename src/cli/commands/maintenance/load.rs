@@ -41,6 +41,10 @@ pub struct Load {
     ///
     /// A confidence or strength is written like 0.8, 0,8 or 80%, and metadata as a JSON object. A
     /// list is a JSON array, or has the form in which PostgreSQL, Python, numpy or DuckDB write it.
+    /// A single id in braces is a list of PostgreSQL, unless its column has an upper-case GUID in
+    /// braces or several ids in braces, and no cell that is clearly such a list. An id that may be
+    /// misprinted, such as 412.0, is kept with a warning. With tabs, \N is a missing value.
+    ///
     /// A time is written like 2026-11-30T08:00:00Z, like 2026-11-30 for midnight in UTC, or as Unix
     /// time in 10 or 13 digits. An ambiguous cell, such as 01/02/2026, a time without a zone or an
     /// abbreviated list, is an error, and nothing of that file is loaded.

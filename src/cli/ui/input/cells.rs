@@ -2,7 +2,7 @@
 //!
 //! A cell that has two plausible meanings is an error. Labels and texts are taken verbatim.
 
-use consilience::{EpisodeId, Label, Metadata, PatternId, Text};
+use consilience::{Label, Metadata, PatternId, Text};
 use consilience_memory::support::text::preview;
 use itertools::Itertools;
 use jiff::Timestamp;
@@ -49,11 +49,6 @@ impl Column {
 
     /// Finds the columns by their titles, whatever the letter case and the separator of words.
     pub fn named(titles: impl Iterator<Item = impl AsRef<str>>) -> Vec<Option<Self>> {
-        let letters = |name: &str| {
-            name.trim()
-                .replace([' ', '_', '-', '\u{feff}'], "")
-                .to_lowercase()
-        };
         let titles = titles.map(|title| letters(title.as_ref())).collect_vec();
         let mut names = Self::ALL.map(|column| (letters(column.name()), column));
         for (alias, aliased) in Self::ALIASES {
@@ -66,6 +61,11 @@ impl Column {
 
         let find = |title: &String| names.iter().find(|(name, _)| name == title);
         titles.iter().map(|title| Some(find(title)?.1)).collect()
+    }
+
+    /// Whether `title` names this column by an alias.
+    pub fn is_alias(self, title: &str) -> bool {
+        letters(title) != letters(self.name())
     }
 
     /// Returns the name of the field in JSON.
@@ -85,7 +85,13 @@ impl Column {
     }
 }
 
+fn letters(title: &str) -> String {
+    let letters = title.trim().replace([' ', '_', '-', '\u{feff}'], "");
+    letters.to_lowercase()
+}
+
 /// Converts a cell that is not blank to the JSON value of its field, which is null if it has none.
+/// `episodes.rs` reads the episodes, whose meaning depends on their whole column.
 pub fn parse(column: Column, cell: &str) -> Result<Value, String> {
     let trimmed = cell.trim();
     let checked = match column {
@@ -95,25 +101,25 @@ pub fn parse(column: Column, cell: &str) -> Result<Value, String> {
         Column::Text => Text::new(cell).map(|text| json!(text)),
         Column::Metadata => Metadata::from_json(trimmed).map(|fields| json!(fields)),
         Column::Embedding => return embedding(trimmed),
-        Column::Episodes => return episodes(trimmed),
+        Column::Episodes => Ok(Value::Null),
         Column::Confidence | Column::Strength => return ratio(trimmed),
         Column::LastConsolidated => return time(trimmed),
     };
     checked.map_err(|error| error.to_string())
 }
 
-fn rejection(cell: &str, why: &str) -> String {
+pub fn rejection(cell: &str, why: &str) -> String {
     format!("\"{}\" {why}", preview(cell))
 }
 
 /// Reads a finite number with a decimal point or a decimal comma.
-fn decimal(text: &str) -> Option<f64> {
+pub fn decimal(text: &str) -> Option<f64> {
     let number: f64 = text.replace(',', ".").replace('−', "-").parse().ok()?;
     number.is_finite().then_some(number)
 }
 
 /// Fails for what a spreadsheet leaves of a long number or of a broken formula.
-fn intact_id(id: &str) -> Result<&str, String> {
+pub fn intact_id(id: &str) -> Result<&str, String> {
     if id.contains("E+") && decimal(id).is_some() {
         Err(rejection(
             id,
@@ -178,59 +184,6 @@ fn embedding(cell: &str) -> Result<Value, String> {
         .map(|word| decimal(word).ok_or_else(|| rejection(word, "is not a number")))
         .try_collect()?;
     Ok(json!((!numbers.is_empty()).then_some(numbers)))
-}
-
-fn episodes(cell: &str) -> Result<Value, String> {
-    let ids = match lists::read(cell).map_err(|why| rejection(cell, why))? {
-        Some(items) => items.into_iter().map(listed_id).try_collect()?,
-        None => separated_ids(cell)?,
-    };
-    for id in &ids {
-        EpisodeId::new(intact_id(id)?).map_err(|error| error.to_string())?;
-    }
-    Ok(ids.into())
-}
-
-/// Fails for an item without quotes that is probably not the id.
-fn listed_id(item: lists::Item) -> Result<String, String> {
-    let lists::Item { text, is_quoted } = item;
-    // This is what pandas makes of integers beside a gap.
-    let is_float =
-        text.contains('.') && matches!(decimal(&text), Some(number) if number.fract() == 0.0);
-    if !is_quoted && is_float {
-        return Err(rejection(
-            &text,
-            "may be an integer that has become a float: put the id in quotes",
-        ));
-    }
-    if !is_quoted && text.contains(';') {
-        let why = "is ambiguous, because it may be several ids: use commas, or put it in quotes";
-        return Err(rejection(&text, why));
-    }
-    Ok(text)
-}
-
-/// Reads ids without brackets around them.
-fn separated_ids(cell: &str) -> Result<Vec<String>, String> {
-    let has_thousands = cell.split(',').skip(1).all(|digits| digits.len() == 3)
-        && cell
-            .bytes()
-            .all(|byte| byte.is_ascii_digit() || byte == b',');
-    if cell.contains(',') && (has_thousands || decimal(cell).is_some()) {
-        let why = "is ambiguous, because it may be one number or two ids: remove the comma, or \
-                   put a space after it";
-        return Err(rejection(cell, why));
-    }
-
-    let ids = cell.split([',', ';', '\n']).map(str::trim);
-    let ids = ids.filter(|id| !id.is_empty()).collect_vec();
-    if lists::is_broken(&ids) {
-        return Err(rejection(
-            cell,
-            "is part of a list, or a list in an unknown form: write it as a JSON array",
-        ));
-    }
-    Ok(ids.into_iter().map(Into::into).collect())
 }
 
 fn time(cell: &str) -> Result<Value, String> {

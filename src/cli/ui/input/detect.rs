@@ -36,10 +36,25 @@ pub fn detect_observations(mut input: Box<dyn BufRead>) -> (bool, Box<dyn BufRea
             .next()
         {
             Some(Ok(first)) => is_observation(&first),
-            _ => table::has_header(&start),
+            _ => table::has_header(&start) || has_broken_first_line(json),
         }
     };
     (is_observations, Box::new(Cursor::new(start).chain(input)))
+}
+
+/// Whether text that does not start with a JSON object was meant as JSON Lines of observations.
+fn has_broken_first_line(text: &str) -> bool {
+    let mut lines = text.lines().filter(|line| !line.trim().is_empty());
+    let first = lines.next().unwrap_or_default();
+    let names = |field: &str| {
+        ['"', '\'']
+            .iter()
+            .any(|quote| first.contains(&format!("{quote}{field}{quote}")))
+    };
+    match lines.find_map(|line| serde_json::from_str(line).ok()) {
+        Some(later) => is_observation(&later),
+        None => (names("pattern") || names("id")) && !OUTPUT_FIELDS.into_iter().any(names),
+    }
 }
 
 /// Whether an object has the fields of an observation, and none that only our output has.

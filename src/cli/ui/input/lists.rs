@@ -16,7 +16,11 @@ type Problem = &'static str;
 const BRACKETS: [(char, char); 3] = [('[', ']'), ('{', '}'), ('(', ')')];
 /// Python's empty sets, and the missing list in PostgreSQL's text format.
 const EMPTY_LISTS: [&str; 3] = ["set()", "frozenset()", "\\N"];
-const MISSING_VALUES: [&str; 6] = ["NULL", "null", "None", "nan", "NaN", "<NA>"];
+pub const MISSING_VALUES: [&str; 6] = ["NULL", "null", "None", "nan", "NaN", "<NA>"];
+/// The collections that Python prints as a call whose first argument is a list.
+const COLLECTIONS: [&str; 5] = ["array", "Index", "deque", "dict_keys", "dict_values"];
+/// The types of ids that Python prints as a call with a quoted argument.
+const SCALARS: [&str; 3] = ["UUID", "ObjectId", "Decimal"];
 const MALFORMED: Problem = "is not a valid list: write it as a JSON array";
 
 /// Returns the items of a trimmed cell, or `None` if it is not a list.
@@ -54,6 +58,48 @@ pub fn read(cell: &str) -> Result<Option<Vec<Item>>, Problem> {
     }
     items.iter().try_for_each(|item| check(item, brackets.0))?;
     Ok(Some(items))
+}
+
+/// Returns the list within an array of pandas, or within a collection such as `array([1, 2])`.
+pub fn in_printed_object(cell: &str) -> Option<&str> {
+    let start = cell.find('[')?;
+    let before = cell[..start].trim_end();
+    let end = if before.starts_with('<') && before.ends_with("Array>") {
+        cell.rfind("Length: ")?
+    } else if before.is_empty() {
+        cell.rfind("Categories (")?
+    } else if COLLECTIONS.contains(&before.strip_suffix('(')?) {
+        let arguments = cell.strip_suffix(')')?;
+        arguments.rfind("dtype=").unwrap_or(arguments.len())
+    } else {
+        return None;
+    };
+    Some(cell.get(start..end)?.trim_end().trim_end_matches(','))
+}
+
+/// Returns the id in a text such as `UUID('…')` or `np.int64(7)`.
+pub fn in_printed_scalar(text: &str) -> Option<String> {
+    let (item, rest) = scalar(text)?.ok()?;
+    (rest.is_empty() && !item.text.is_empty()).then_some(item.text)
+}
+
+/// Reads a value that is printed with its type, and returns what follows it. Returns `None` unless
+/// `text` starts with one.
+fn scalar(text: &str) -> Option<Result<(Item, &str), Problem>> {
+    let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.')?;
+    let (kind, wrapped) = (&text[..end], text[end..].strip_prefix('(')?);
+    let is_numpy = kind.starts_with("np.") && !wrapped.starts_with("np.");
+    let read = || {
+        let (item, rest) = next_item(wrapped, ('(', ')'))?;
+        Ok((item, rest.strip_prefix(')').ok_or(MALFORMED)?))
+    };
+    if is_numpy {
+        Some(read())
+    } else if SCALARS.contains(&kind) && wrapped.starts_with('\'') {
+        read().ok().map(Ok)
+    } else {
+        None
+    }
 }
 
 /// Reads the items after an opening bracket. Returns `None` unless its match ends the text.
@@ -109,15 +155,8 @@ fn bare(text: &str) -> Item {
 
 /// Reads the item at the start of `text`, and returns what follows it.
 fn next_item(text: &str, (open, close): (char, char)) -> Result<(Item, &str), Problem> {
-    // A list of numpy's scalars has items such as `np.float32(0.5)`.
-    if let Some((kind, wrapped)) = text
-        .strip_prefix("np.")
-        .and_then(|rest| rest.split_once('('))
-        && kind.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-        && !wrapped.starts_with("np.")
-    {
-        let (item, rest) = next_item(wrapped, ('(', ')'))?;
-        return Ok((item, rest.strip_prefix(')').ok_or(MALFORMED)?));
+    if let Some(result) = scalar(text) {
+        return result;
     }
 
     if text.starts_with(['"', '\'']) {

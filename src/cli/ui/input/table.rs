@@ -8,22 +8,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, Cursor, Read};
 
 use consilience_memory::support::text::{bytes, unknown_fields_warning};
-use csv::{ByteRecord, Reader, ReaderBuilder};
 use itertools::Itertools;
 use serde_json::{Value, json};
 
 use super::cells::{self, Column};
+use super::episodes::{self, Braces};
+use super::rows::{BYTE_ORDER_MARK, Row, Rows, is_blank};
 use crate::failure::{Code, Failure, Result, require};
 use crate::ui::terminal::say;
 
 /// The most bytes of a table. It is held in memory, because any two rows can belong together.
 const BYTES_MAX: u64 = 256_000_000;
-/// The most rows of a table, as in Excel.
-const ROWS_MAX: usize = 1 << 20;
 /// The header is sought in this many bytes, which leaves room for any title.
 const HEADER_BYTES: usize = 64 * 1024;
 const DELIMITERS: [u8; 4] = *b",;\t|";
-pub const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+/// A missing value in the default format of PostgreSQL's `COPY`, which has tabs.
+const NULL: &str = "\\N";
 
 /// Converts `input` if it is a table, and passes JSON through.
 pub fn into_json(mut input: Box<dyn BufRead>) -> Result<Box<dyn BufRead>> {
@@ -45,7 +45,7 @@ pub fn into_json(mut input: Box<dyn BufRead>) -> Result<Box<dyn BufRead>> {
     input.take(BYTES_MAX).read_to_end(&mut content)?;
     let why = format!("a table can have at most {}: split it", bytes(BYTES_MAX));
     require(content.len() as u64 <= BYTES_MAX, Code::Invalid, why)?;
-    let lines = convert(Rows::new(&content, delimiter)).map_err(invalid)?;
+    let lines = convert(&content, delimiter).map_err(invalid)?;
     Ok(Box::new(Cursor::new(lines)))
 }
 
@@ -77,9 +77,11 @@ fn find_delimiter(start: &[u8]) -> Result<u8, String> {
     Ok(delimiter)
 }
 
-fn convert(mut rows: Rows<'_>) -> Result<String, String> {
+fn convert(content: &[u8], delimiter: u8) -> Result<String, String> {
+    let mut rows = Rows::new(content, delimiter);
     let header = read_header(&mut rows)?;
-    let columns = header.columns().collect_vec();
+    let mut columns = header.columns().collect_vec();
+    let mut reader = CellReader::new(&header, &mut columns, content, delimiter);
     let mut seen = BTreeSet::new();
     if let Some(twice) = columns
         .iter()
@@ -114,9 +116,11 @@ fn convert(mut rows: Rows<'_>) -> Result<String, String> {
             .filter(|(_, cell)| !is_blank(cell))
         {
             match columns[index] {
-                Some(column) => unpadded(cell, &header.cells[index])
-                    .and_then(|cell| new.set(column, cell))
-                    .map_err(|why| row.error(&header, index, &why))?,
+                Some(column) => {
+                    let place = |why: &str| row.error(&header, index, why);
+                    let cell = unpadded(cell, &header.cells[index]);
+                    reader.read(column, cell, &place, &mut new)?;
+                }
                 None => _ = ignored.insert(header.name(index)),
             }
         }
@@ -136,12 +140,13 @@ fn convert(mut rows: Rows<'_>) -> Result<String, String> {
 
     let mut lines = String::new();
     let mut line = 1;
-    for observation in observations {
-        observation.check_complete(&seen)?;
+    for mut observation in observations {
+        reader.complete(&mut observation, &seen)?;
         lines += &"\n".repeat(observation.row - line);
         lines += &observation.to_json();
         line = observation.row;
     }
+    reader.print_warnings();
     Ok(lines)
 }
 
@@ -174,8 +179,132 @@ fn unpadded<'a>(cell: &'a [u8], title: &[u8]) -> Result<&'a [u8], String> {
     }
 }
 
-fn is_blank(cell: &[u8]) -> bool {
-    String::from_utf8_lossy(cell).trim().is_empty()
+/// Reads the cells of one table, and collects the warnings about them.
+struct CellReader {
+    is_tsv: bool,
+    braces: Braces,
+    /// Whether the episodes are in a column that earlier versions ignored in such a table, so that
+    /// it must not fail a row that has a text.
+    are_episodes_optional: bool,
+    /// For each kind of warning, its text for the first cell, and the number of cells.
+    warnings: BTreeMap<&'static str, (String, usize)>,
+}
+
+impl CellReader {
+    /// Also removes all but the first column of optional episodes from `columns`.
+    fn new(header: &Row, columns: &mut [Option<Column>], content: &[u8], delimiter: u8) -> Self {
+        let find = |column| columns.iter().position(|each| *each == Some(column));
+        let is_alias =
+            |column: Column| find(column).is_some_and(|at| column.is_alias(&header.name(at)));
+        let are_episodes_optional = is_alias(Column::Episodes) && !is_alias(Column::Pattern);
+
+        let mut braces = Braces::ProbablyOfList;
+        if let Some(index) = find(Column::Episodes) {
+            let rows = Rows::new(content, delimiter).filter(|row| row.number > header.number);
+            let cell = |row: Row| Some(String::from_utf8_lossy(row.cells.get(index)?).into_owned());
+            braces = Braces::of_column(rows.filter_map(cell));
+            for column in &mut columns[index + 1..] {
+                column.take_if(|column| are_episodes_optional && *column == Column::Episodes);
+            }
+        }
+        Self {
+            is_tsv: delimiter == b'\t',
+            braces,
+            are_episodes_optional,
+            warnings: BTreeMap::new(),
+        }
+    }
+
+    /// Adds a cell to `observation`. `place` puts the row and the column before a message.
+    fn read(
+        &mut self,
+        column: Column,
+        cell: Result<&[u8], String>,
+        place: &dyn Fn(&str) -> String,
+        observation: &mut Observation,
+    ) -> Result<(), String> {
+        let not_text = |_| "not valid UTF-8; save the file as CSV UTF-8".into();
+        let cell = cell.and_then(|cell| str::from_utf8(cell).map_err(not_text));
+        let result = cell.and_then(|cell| {
+            if let Some(doubt) = self.set(column, cell, observation)? {
+                self.warn(doubt, || place(&cells::rejection(cell.trim(), doubt)));
+            }
+            Ok(())
+        });
+        match result {
+            Err(why) if column == Column::Episodes && self.are_episodes_optional => {
+                observation.skipped_episodes = Some(place(&why));
+                Ok(())
+            }
+            result => result.map_err(|why| place(&why)),
+        }
+    }
+
+    fn set(
+        &self,
+        column: Column,
+        cell: &str,
+        observation: &mut Observation,
+    ) -> Result<Option<episodes::Doubt>, String> {
+        if column == Column::Episodes {
+            let (ids, doubt) = episodes::read(cell.trim(), self.braces)?;
+            observation.episodes = ids.into_iter().map(Value::from).collect();
+            return Ok(doubt);
+        }
+        if self.is_tsv && cell == NULL && !matches!(column, Column::Space | Column::Pattern) {
+            observation.has_null_text |= column == Column::Text;
+            return Ok(None);
+        }
+
+        let value = cells::parse(column, cell)?;
+        if !value.is_null() {
+            observation.fields.insert(column, value.to_string());
+        }
+        Ok(episodes::doubt_about(cell.trim()).filter(|_| column == Column::Pattern))
+    }
+
+    /// Checks that an observation has what it needs, given the `columns` of its table.
+    fn complete(
+        &mut self,
+        observation: &mut Observation,
+        columns: &BTreeSet<Column>,
+    ) -> Result<(), String> {
+        let needs_text =
+            observation.skipped_episodes.is_some() || observation.check_complete(columns).is_err();
+        if needs_text
+            && observation.has_null_text
+            && !observation.fields.contains_key(&Column::Text)
+        {
+            observation
+                .fields
+                .insert(Column::Text, json!(NULL).to_string());
+            let why = "was kept as the text, because the pattern needs one";
+            self.warn(why, || {
+                format!("row {}, column text: {NULL} {why}", observation.row)
+            });
+        }
+
+        if let Some(error) = observation.skipped_episodes.take() {
+            if !observation.fields.contains_key(&Column::Text) {
+                return Err(error);
+            }
+            self.warn("skipped", || format!("{error}. The cell was skipped"));
+        }
+        observation.check_complete(columns)
+    }
+
+    fn warn(&mut self, kind: &'static str, text: impl FnOnce() -> String) {
+        self.warnings.entry(kind).or_insert_with(|| (text(), 0)).1 += 1;
+    }
+
+    fn print_warnings(&self) {
+        for (text, count) in self.warnings.values() {
+            match count {
+                1 => say!("warning: {text}"),
+                _ => say!("warning: {text} (such cells: {count})"),
+            }
+        }
+    }
 }
 
 /// Successive rows of one pattern that do not contradict each other.
@@ -186,20 +315,13 @@ struct Observation {
     episodes: Vec<Value>,
     /// The other cells, as JSON.
     fields: BTreeMap<Column, String>,
+    /// Why a cell of optional episodes was skipped.
+    skipped_episodes: Option<String>,
+    /// Whether a cell of texts was [`NULL`].
+    has_null_text: bool,
 }
 
 impl Observation {
-    fn set(&mut self, column: Column, cell: &[u8]) -> Result<(), String> {
-        let cell =
-            str::from_utf8(cell).map_err(|_| "not valid UTF-8; save the file as CSV UTF-8")?;
-        match (column, cells::parse(column, cell)?) {
-            (Column::Episodes, Value::Array(episodes)) => self.episodes = episodes,
-            (_, Value::Null) => {}
-            (_, value) => _ = self.fields.insert(column, value.to_string()),
-        }
-        Ok(())
-    }
-
     fn agrees_with(&self, other: &Self) -> bool {
         let mut fields = other.fields.iter();
         fields.all(|(column, value)| self.fields.get(column).unwrap_or(value) == value)
@@ -208,6 +330,8 @@ impl Observation {
     fn add(&mut self, other: Self) {
         self.episodes.extend(other.episodes);
         self.fields.extend(other.fields);
+        self.skipped_episodes = self.skipped_episodes.take().or(other.skipped_episodes);
+        self.has_null_text |= other.has_null_text;
     }
 
     /// Names a missing cell. An empty cell of episodes is an empty list, but the column must exist.
@@ -234,136 +358,5 @@ impl Observation {
             .map(|(column, value)| format!("\"{}\":{value}", column.name()))
             .join(",");
         format!("{{{fields},\"episodes\":{}}}", json!(self.episodes))
-    }
-}
-
-struct Row<'a> {
-    number: usize,
-    cells: ByteRecord,
-    /// The table from the start of this row on.
-    source: &'a [u8],
-}
-
-impl Row<'_> {
-    /// Reads the cells as the names of columns.
-    fn columns(&self) -> impl Iterator<Item = Option<Column>> {
-        Column::named(self.cells.iter().map(String::from_utf8_lossy)).into_iter()
-    }
-
-    fn is_header(&self) -> bool {
-        self.columns().contains(&Some(Column::Pattern)) && self.columns().flatten().count() > 1
-    }
-
-    /// Returns the name of a column of this header, or else its number.
-    fn name(&self, index: usize) -> String {
-        match self.cells.get(index) {
-            Some(name) if !is_blank(name) => String::from_utf8_lossy(name).trim().into(),
-            _ => format!("#{}", index + 1),
-        }
-    }
-
-    fn error(&self, header: &Self, index: usize, why: &str) -> String {
-        format!("row {}, column {}: {why}", self.number, header.name(index))
-    }
-
-    /// Fails if the cells may not be those that were meant. The parser accepts any input, so a
-    /// stray quote would vanish, or swallow the following rows.
-    fn check(&self, header: &Self) -> Result<(), String> {
-        if self.number > ROWS_MAX {
-            return Err(format!(
-                "a table can have at most {ROWS_MAX} rows: split it"
-            ));
-        }
-        if self.cells.len() > header.cells.len() {
-            let why = "the row has more cells than the header: put quotes around a cell that \
-                       contains the delimiter, such as \"0,8\"";
-            return Err(self.error(header, header.cells.len(), why));
-        }
-
-        let is_all_names = self.columns().all(|column| column.is_some());
-        if self.is_header() && is_all_names && !self.columns().eq(header.columns()) {
-            return Err(format!(
-                "row {}: a second header has other columns: load the tables separately",
-                self.number
-            ));
-        }
-
-        let mut rest = self.source;
-        let mut is_at_end = false;
-        for (index, cell) in self.cells.iter().enumerate() {
-            let mut length = cell.len();
-            if rest.starts_with(b"\"") {
-                let doubled = cell
-                    .split(|byte| *byte == b'"')
-                    .collect_vec()
-                    .join(&b"\"\""[..]);
-                length = doubled.len() + 2;
-                if !rest[1..].starts_with(&doubled) || rest.get(length - 1) != Some(&b'"') {
-                    let why = "a cell that starts with a quote must end with one, and double \
-                               those within it";
-                    return Err(self.error(header, index, why));
-                }
-            }
-            is_at_end = rest.len() <= length;
-            rest = rest.get(length + 1..).unwrap_or_default();
-        }
-
-        // Half a character of UTF-16 is decoded as a replacement character.
-        let is_short =
-            self.cells.len() < header.cells.len() || self.source.ends_with("\u{fffd}".as_bytes());
-        if is_at_end && is_short {
-            let why = "the file seems to be cut off here: if it is complete, add a line break";
-            return Err(self.error(header, self.cells.len() - 1, why));
-        }
-        Ok(())
-    }
-}
-
-/// The rows of a table, except for empty lines.
-struct Rows<'a> {
-    content: &'a [u8],
-    reader: Reader<&'a [u8]>,
-    /// The number of the last row.
-    number: usize,
-}
-
-impl<'a> Rows<'a> {
-    fn new(content: &'a [u8], delimiter: u8) -> Self {
-        let content = content.strip_prefix(BYTE_ORDER_MARK).unwrap_or(content);
-        let reader = ReaderBuilder::new()
-            .delimiter(delimiter)
-            .has_headers(false)
-            .flexible(true)
-            .from_reader(content);
-        Self {
-            content,
-            reader,
-            number: 0,
-        }
-    }
-}
-
-impl<'a> Iterator for Rows<'a> {
-    type Item = Row<'a>;
-
-    fn next(&mut self) -> Option<Row<'a>> {
-        let mut start = usize::try_from(self.reader.position().byte()).expect("it is in a slice");
-        let mut cells = ByteRecord::new();
-        let has_row = self.reader.read_byte_record(&mut cells);
-        if !has_row.expect("a flexible reader of a slice cannot fail") {
-            return None;
-        }
-
-        // The parser skips empty lines, but a spreadsheet numbers them.
-        while let Some(b'\r' | b'\n') = self.content.get(start) {
-            start += 1;
-            self.number += usize::from(!self.content[..start].ends_with(b"\r\n"));
-        }
-        self.number += 1;
-        Some(Row {
-            number: self.number,
-            cells,
-            source: &self.content[start..],
-        })
     }
 }

@@ -20,7 +20,7 @@ use crate::commands::patterns::history::History;
 use crate::commands::patterns::ids::Exact;
 use crate::commands::patterns::{changes, erase, queries, threshold};
 use crate::commands::replication::forget::Forget;
-use crate::commands::replication::{exchange, join, placement, remote, serve, service};
+use crate::commands::replication::{exchange, join, placement, remote, serve, service, sync};
 use crate::commands::{maintenance, team};
 use crate::node::scope::SpaceOptions;
 use crate::options::{Cli, ClusterKey, Since, ratio};
@@ -312,19 +312,11 @@ pub enum Verb {
         #[command(subcommand)]
         action: Option<remote::Action>,
     },
-    /// Sync now with all remotes and reachable peers, or with one peer
+    /// Sync now with all remotes and reachable peers, or with one of them
     ///
     /// Paused and excluded spaces are left out. With --space, the remotes also get that space, this
     /// once. No limit changes.
-    Sync {
-        /// The address of a single peer, as printed by `consilience serve`
-        address: Option<String>,
-        /// How long to wait for peers, in seconds
-        #[arg(long, default_value_t = 60)]
-        timeout: u64,
-        #[command(flatten)]
-        key: ClusterKey,
-    },
+    Sync(sync::Options),
     /// Sync through a shared folder
     ///
     /// Use this for machines that are never online at the same time.

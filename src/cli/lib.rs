@@ -60,10 +60,15 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
     let matches = arguments::command().get_matches_from(arguments);
     let name = matches.subcommand_name().unwrap_or_default();
     let arguments = Arguments::from_arg_matches(&matches);
-    let Arguments { mut cli, verb } = arguments.unwrap_or_else(|error| error.exit());
+    let Arguments { mut cli, mut verb } = arguments.unwrap_or_else(|error| error.exit());
+    cli.store = cli.store.map(expand_home);
+    if let Verb::Sync(options) = &mut verb
+        && let Some(store) = cli.store.clone().or_else(memory_folder)
+    {
+        options.recognize_remote(&store);
+    }
     ignored_options::warn(&verb, &matches);
 
-    cli.store = cli.store.map(expand_home);
     if cli.store.is_none() {
         cli.is_default_store = true;
         cli.store =
@@ -218,11 +223,7 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
         Verb::Join(options) => join::confirm_and_join(options, cli),
         Verb::Status(source) => status::status(&source, cli),
         Verb::Wait { timeout } => cluster::wait(timeout, cli),
-        Verb::Sync {
-            address,
-            timeout,
-            key,
-        } => sync::sync(address, timeout, key, cli),
+        Verb::Sync(options) => sync::sync(options, cli),
         Verb::Remote { action } => remote::remote(action, cli),
         Verb::Exchange(options) => exchange::exchange(&options, cli),
         Verb::Peers => status::peers(cli),

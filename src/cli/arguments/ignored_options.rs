@@ -44,7 +44,7 @@ const RULES: &[Rule] = &[
         reason: "this command covers the whole store",
     },
     Rule {
-        commands: commands![Sync],
+        commands: |verb| matches!(verb, Verb::Sync(options) if options.remote.is_none()),
         options: &["space"],
         when: When::With(&["address"]),
         reason: "this command syncs every replicated space with that peer",

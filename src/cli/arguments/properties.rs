@@ -83,11 +83,10 @@ impl Verb {
     pub fn memory_use(&self) -> MemoryUse {
         match self {
             Self::Setup { .. } | Self::Share { .. } => MemoryUse::Refuses,
-            Self::Invite { .. }
-            | Self::Join { .. }
-            | Self::Leave { .. }
-            | Self::Remote { .. }
-            | Self::Sync { address: None, .. } => MemoryUse::ChangesList,
+            Self::Invite { .. } | Self::Join { .. } | Self::Leave { .. } | Self::Remote { .. } => {
+                MemoryUse::ChangesList
+            }
+            Self::Sync(options) if options.address.is_none() => MemoryUse::ChangesList,
             Self::Dump { .. } | Self::Verify { .. } | Self::Placement { .. } => {
                 MemoryUse::OpensFiles
             }

@@ -163,7 +163,11 @@ fn an_undelivered_erasure_is_named_until_the_space_is_sent() {
     assert!(!download(&laptop, &remote).contains("Asthma"));
 
     laptop.ok("--space diary observe later --text Later");
-    laptop.says(0, "sync", "store sync --space diary`");
+    laptop.says(
+        0,
+        "sync",
+        &format!("sync {} --space diary`", remote.display()),
+    );
     assert_eq!(
         stale(),
         json!([{"space": "diary", "undelivered_erasure": false}])
@@ -289,4 +293,37 @@ fn a_limited_server_names_ten_of_the_spaces_that_it_leaves_out() {
     until("the server has warned", || log().contains("not replicated"));
     assert!(log().contains("tenant-10 and 14 more"), "{}", log());
     assert!(!log().contains("tenant-11"), "{}", log());
+}
+
+#[test]
+#[ignore = "slow, but part of .ci/run"]
+fn an_excluded_space_leaves_only_for_a_remote_or_a_folder_that_is_named() {
+    let world = World::new();
+    let laptop = world.machine("laptop");
+    let [first, second, stick] = ["first", "second", "stick"].map(|name| folder(&world, name));
+    laptop.ok("--space team observe plan --text Plan");
+    laptop.ok("--space diary observe health --text Asthma");
+    laptop.ok(&format!("remote add {} --yes", first.display()));
+    limit(&laptop, "team").kill();
+    laptop.ok(&format!("remote add {} --yes", second.display()));
+
+    laptop.ok("--space diary observe mood --text Gloomy");
+    let advice = format!("sync {} --space diary", first.display());
+    laptop.says(0, "sync", &advice);
+    let said = String::from_utf8(laptop.run(0, &advice).stderr).unwrap();
+    assert!(
+        !said.contains("first time") && !said.contains("no effect"),
+        "{said}"
+    );
+    assert!(download(&laptop, &first).contains("Gloomy"));
+    assert!(!download(&laptop, &second).contains("Asthma"));
+
+    let news = format!(
+        "{} gets the space \"diary\" for the first time",
+        second.display()
+    );
+    laptop.says(0, "sync --space diary", &news);
+    assert!(download(&laptop, &second).contains("Asthma"));
+    let exchange = format!("exchange {}", stick.display());
+    laptop.says(0, &exchange, "sends them anyway: diary.");
 }

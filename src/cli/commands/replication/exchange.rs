@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use consilience::exchange::{Exchanged, adopt_key, is_other_key};
 use consilience::platform::with_owner;
-use consilience::{Channel, SpaceName, Store};
+use consilience::{Channel, SpaceName, Store, Withheld};
 use consilience_memory::remotes::{BackgroundSync, Remotes, UnsavedFolder};
 use consilience_memory::sharing::{PERSONAL, SharedMemories};
 use consilience_memory::support::text::{bytes, quoted};
+use itertools::Itertools;
 use serde_json::json;
 
 use crate::failure::{Code, Context, Failure, Result, ensure};
@@ -60,6 +61,7 @@ pub fn exchange(options: &Exchange, cli: &Cli) -> Result<()> {
     }
 
     let folder = folder(&options.folder, options.key.clone(), cli);
+    announce_excluded(&store, &folder);
     let remotes = remotes::covered(&store, cli.store()?, cli).through(folder);
     let mut reports = Vec::new();
     let listed = remotes.sync_each(None, |report| reports.push(report));
@@ -100,10 +102,40 @@ pub fn start(
     let Some(folder) = folder else {
         return Ok(None);
     };
+    announce_excluded(store, &folder);
     let remotes = Remotes::of_store(store, cli.store()?, memories).through(folder);
     Ok(Some(BackgroundSync::start(remotes, |problem| {
         say!("{problem}");
     })?))
+}
+
+/// Names the spaces that `folder` is about to get, although a server's limits exclude them. The
+/// exchange itself warns about paused spaces, and fails if the store cannot be read.
+fn announce_excluded(store: &Store, folder: &UnsavedFolder) {
+    let (Ok(policy), Ok(spaces)) = (store.cluster().space_policy(), store.spaces()) else {
+        return;
+    };
+    let named = folder
+        .space
+        .as_deref()
+        .and_then(|name| SpaceName::new(name).ok());
+    if folder.follows_limits && named.is_none() {
+        return;
+    }
+
+    let exchange = policy.clone().requesting(named);
+    let is_excluded = |space: &&SpaceName| {
+        let reason = policy.withholds(space, Channel::Remote);
+        !matches!(reason, None | Some(Withheld::Paused))
+            && exchange.withholds(space, Channel::Exchange).is_none()
+    };
+    let excluded = spaces.iter().filter(is_excluded).join(", ");
+    if !excluded.is_empty() {
+        say!(
+            "these spaces are excluded from replication, but an exchange sends them anyway: \
+             {excluded}. A folder from `remote add` leaves them out"
+        );
+    }
 }
 
 /// Prints the outcome for the selected store, or for the shared memory with this name.

@@ -1,11 +1,14 @@
-//! `consilience sync`: syncs once, with one peer or with everything that the store knows.
+//! `consilience sync`: syncs once, with one peer or remote, or with everything that the store knows.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use crate::node::scope::report_inherited_limits;
 use consilience::{PeerStatus, SpaceName, list_spaces};
-use consilience_memory::remotes::{Report, StaleCopy};
+use consilience_memory::home::Home;
+use consilience_memory::remotes::{Location, Remotes, Report, StaleCopy};
+use consilience_memory::sharing::PERSONAL;
 use itertools::Itertools;
 use serde_json::{Value, json};
 
@@ -15,10 +18,39 @@ use crate::options::{Cli, ClusterKey};
 use crate::stores::source::{open, open_or_create, report_local_spaces};
 use crate::ui::terminal::{say, warn_about_options};
 
-pub fn sync(address: Option<String>, timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
+#[derive(clap::Args)]
+pub struct Options {
+    /// The address of a single peer, as printed by `consilience serve`, or a saved remote
+    pub address: Option<String>,
+    /// The saved remote that was given as the address.
+    #[arg(skip)]
+    pub remote: Option<Location>,
+    /// How long to wait for peers, in seconds
+    #[arg(long, default_value_t = 60)]
+    timeout: u64,
+    #[command(flatten)]
+    key: ClusterKey,
+}
+
+impl Options {
+    /// Turns the address into a remote, if the store in `directory` has saved it as one.
+    pub fn recognize_remote(&mut self, directory: &Path) {
+        let location = self.address.as_ref().and_then(|text| text.parse().ok());
+        self.remote = location.filter(|location| Remotes::is_saved_in(directory, location));
+        self.address.take_if(|_| self.remote.is_some());
+    }
+}
+
+pub fn sync(options: Options, cli: &Cli) -> Result<()> {
+    let Options {
+        address,
+        remote,
+        timeout,
+        key,
+    } = options;
     match address {
         Some(address) => with_peer(address, timeout, key, cli),
-        None => with_all(timeout, key, cli),
+        None => with_known(remote.as_ref(), timeout, key, cli),
     }
 }
 
@@ -53,8 +85,9 @@ fn with_peer(address: String, timeout: u64, key: ClusterKey, cli: &Cli) -> Resul
     )
 }
 
-/// Runs `sync` without an address. Fails if a remote does, or if nothing at all was reachable.
-fn with_all(timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
+/// Syncs with one saved `remote`, or else with all remotes and peers. Fails if a remote does, or if
+/// nothing at all was reachable.
+fn with_known(remote: Option<&Location>, timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
     let home = home::with_key(&open(cli)?, key, cli)?;
     report_inherited_limits(home.store(), cli);
     let selected = remotes::selected_id(home.memories(), cli)?;
@@ -63,13 +96,23 @@ fn with_all(timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
         .as_deref()
         .and_then(|name| SpaceName::new(name).ok());
     let timeout = Duration::from_secs(timeout);
-    let synced = home.sync_sending(selected.as_deref(), space.as_ref(), timeout)?;
+    if let Some(space) = &space {
+        announce_first_copies(&home, selected.as_deref(), remote, space);
+    }
+    let synced = match remote {
+        Some(remote) => home.sync_remote(remote, selected.as_deref(), space.as_ref())?,
+        None => home.sync_sending(selected.as_deref(), space.as_ref(), timeout)?,
+    };
     home.close();
 
     let reports = synced.remotes;
     let add = cli.hint("remote add URL");
-    let why =
-        format!("there is no remote and no known peer: give a peer's address, or run `{add}`");
+    let why = match remote {
+        Some(remote) => format!("the remote {remote} does not carry this memory"),
+        None => {
+            format!("there is no remote and no known peer: give a peer's address, or run `{add}`")
+        }
+    };
     let is_alone = synced.peers.is_empty() && reports.is_empty();
     require(!is_alone, Code::Usage, why)?;
 
@@ -103,6 +146,34 @@ fn with_all(timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
         warn_about_options(cli.space.as_ref().map(|_| "space"), reason);
     }
     require(is_complete, Code::Unreachable, "")
+}
+
+/// Names the remotes, or the one `remote`, that are about to get `space` for the first time.
+fn announce_first_copies(
+    home: &Home,
+    memory: Option<&str>,
+    remote: Option<&Location>,
+    space: &SpaceName,
+) {
+    let memory = memory.unwrap_or(PERSONAL);
+    let store = match memory {
+        PERSONAL => Ok(home.store().clone()),
+        id => home
+            .memories()
+            .open(id)
+            .map(|memory| memory.store().clone()),
+    };
+    // The sync reports what cannot be read.
+    if space.is_local() || !store.is_ok_and(|store| store.existing_space(space).is_ok()) {
+        return;
+    }
+    for link in home.remotes().links().unwrap_or_default() {
+        let location = &link.remote().location;
+        let is_selected = remote.is_none_or(|remote| remote.is_same_place(location));
+        if is_selected && link.memory_id() == memory && link.lacks(space) {
+            say!("the remote {location} gets the space \"{space}\" for the first time");
+        }
+    }
 }
 
 /// Names the spaces that the remotes of each memory have not been sent.

@@ -10,7 +10,7 @@ use super::handle::{Home, POLL_INTERVAL, connect_unless_attached};
 use crate::error::Result;
 use crate::support::store::{default_if_offline, is_connected, saved_peers};
 use crate::support::system::host_name;
-use crate::sync::remotes::{Remote, Report};
+use crate::sync::remotes::{Location, Remote, Report};
 use crate::sync::sharing::PERSONAL;
 use crate::sync::sharing::dialer::Dialer;
 
@@ -87,6 +87,21 @@ impl Home {
             again.retain(|report| !matches!(&report.result, Ok(outcome) if outcome.written == 0));
             remotes.extend(again);
         }
+        Ok(SyncReport { peers, remotes })
+    }
+
+    /// Like [`Home::sync_sending`], with only the saved remote at `location`, and with no peer.
+    pub fn sync_remote(
+        &self,
+        location: &Location,
+        memory: Option<&str>,
+        space: Option<&SpaceName>,
+    ) -> Result<SyncReport> {
+        let remotes = self.reporting(|remotes| {
+            let remotes = remotes.sending_once(memory.unwrap_or(PERSONAL), space.cloned());
+            remotes.sync_with(location, memory)
+        })?;
+        let peers = Vec::new();
         Ok(SyncReport { peers, remotes })
     }
 

@@ -452,6 +452,14 @@ impl Remotes {
         List::read_local(directory).is_ok_and(|list| !list.remotes().is_empty())
     }
 
+    /// Returns whether the personal store in `directory` lists a remote at `location`, for any
+    /// memory. Opens no store.
+    pub fn is_saved_in(directory: &Path, location: &Location) -> bool {
+        let list = List::read_local(directory).unwrap_or_default();
+        let mut remotes = list.remotes().into_iter();
+        remotes.any(|remote| remote.location.is_same_place(location))
+    }
+
     /// Syncs the memories that have changed since their last sync, as a background sync does at its
     /// end. [`Remotes::status`] shows the failures.
     pub fn sync_unsent(&self) -> Result<()> {
@@ -471,6 +479,24 @@ impl Remotes {
     pub fn sync(&self, memory: Option<&str>) -> Result<Vec<Report>> {
         let mut reports = Vec::new();
         self.sync_each(memory, |report| reports.push(report))?;
+        Ok(reports)
+    }
+
+    /// Like [`Remotes::sync`], with only the remote at `location`.
+    pub(crate) fn sync_with(
+        &self,
+        location: &Location,
+        memory: Option<&str>,
+    ) -> Result<Vec<Report>> {
+        let is_selected = |link: &Link| {
+            link.remote().location.is_same_place(location)
+                && memory.is_none_or(|memory| memory == link.memory_id())
+        };
+        let mut reports = Vec::new();
+        let session = &mut Session::default();
+        self.sync_due(is_selected, session, Occasion::Request, |each| {
+            reports.push(each);
+        })?;
         Ok(reports)
     }
 

@@ -305,6 +305,15 @@ impl Link {
         stale_copies(store, policy, state.versions.as_ref(), &state.deliveries)
     }
 
+    /// Returns whether the remote had nothing of `space` at the last sync, if there was one.
+    pub fn lacks(&self, space: &SpaceName) -> bool {
+        let state = self.state();
+        match &state.versions {
+            Some(held) => !held.contains_key(space),
+            None => state.last_success.is_none(),
+        }
+    }
+
     /// Returns the warning about one of the remote's copies.
     pub fn describe(&self, copy: &StaleCopy) -> String {
         let MemoryInfo {
@@ -321,7 +330,7 @@ impl Link {
         format!(
             "the remote {} {}",
             self.remote.location,
-            copy.describe(&program)
+            copy.describe(&program, &self.remote.location.to_string())
         )
     }
 

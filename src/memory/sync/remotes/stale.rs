@@ -29,13 +29,14 @@ pub struct StaleCopy {
 
 impl StaleCopy {
     /// Continues a sentence that begins with the remote. `program` is the start of a command line
-    /// for the copy's memory.
-    pub(super) fn describe(&self, program: &str) -> String {
+    /// for the copy's memory. The advice names `remote`, because other remotes may never have had
+    /// the space.
+    pub(super) fn describe(&self, program: &str, remote: &str) -> String {
         let name = quoted(self.space.as_str());
         let reason = self.withheld.map(|reason| format!(" ({reason})"));
         let reason = reason.unwrap_or_default();
         let copy = format!("has a stale copy of the space \"{}\"{reason}", self.space);
-        let sync = format!("`{program} sync --space {name}`");
+        let sync = format!("`{program} sync {} --space {name}`", quoted(remote));
         if !self.has_undelivered_erasure {
             return format!("{copy}. To upload all of that space once, run {sync}");
         }

@@ -239,10 +239,18 @@ impl PeerStatus {
     }
 }
 
+impl PeerStatus {
+    /// Returns the end of a peer id, by which commands show and find the peer.
+    #[doc(hidden)]
+    pub fn short_id(id: &str) -> &str {
+        id.get(id.len().saturating_sub(8)..).unwrap_or(id)
+    }
+}
+
 /// Shows the name and the end of the id.
 impl fmt::Display for PeerStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let short = &self.id[self.id.len().saturating_sub(8)..];
+        let short = Self::short_id(&self.id);
         if self.name.is_empty() {
             f.write_str(short)
         } else {

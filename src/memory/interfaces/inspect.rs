@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use consilience::{Field, FieldValue, Pattern, Space, Store, WrittenValue};
+use consilience::{Field, FieldValue, Pattern, PeerStatus, Space, Store, WrittenValue};
 use serde_json::Value;
 
 use crate::error::Result;
@@ -12,8 +12,8 @@ use crate::support::store::{default_if_offline, saved_peers};
 use crate::sync::backup::recorded_names;
 use crate::sync::sharing::Membership;
 
-/// The digits of a replica id that are shown after an ambiguous name. Named replicas share their
-/// first ones.
+/// The digits of a replica id that follow an ambiguous name, if the replica is no peer. Named
+/// replicas share their first ones.
 const SHORT_ID_DIGITS: usize = 6;
 
 /// The names of the replicas that have written to a store.
@@ -21,6 +21,8 @@ const SHORT_ID_DIGITS: usize = 6;
 pub struct Writers {
     own_replica: String,
     names: BTreeMap<String, String>,
+    /// The short ids of the replicas that are peers, as `peers` shows them.
+    short_ids: BTreeMap<String, String>,
 }
 
 impl Writers {
@@ -31,8 +33,12 @@ impl Writers {
     /// memory otherwise has the name of its member. Damaged settings only cost their names.
     pub fn read(store: &Store) -> Result<Self> {
         let mut names = BTreeMap::new();
+        let mut short_ids = BTreeMap::new();
         for peer in store.directory().iter().flat_map(|path| saved_peers(path)) {
-            names.extend(peer.replica.map(|id| (format!("{id:016x}"), peer.name)));
+            if let Some(replica) = peer.replica.map(|id| format!("{id:016x}")) {
+                short_ids.insert(replica.clone(), PeerStatus::short_id(&peer.id).into());
+                names.insert(replica, peer.name);
+            }
         }
         if let Ok(membership) = Membership::read(store, None) {
             names.extend(membership.owners().clone());
@@ -42,7 +48,11 @@ impl Writers {
         names.retain(|_, name| !name.is_empty());
 
         let own_replica = store.cluster().replica_id()?;
-        Ok(Self { own_replica, names })
+        Ok(Self {
+            own_replica,
+            names,
+            short_ids,
+        })
     }
 
     /// Sets the name of this node, unless it has one.
@@ -58,6 +68,7 @@ impl Writers {
     #[must_use]
     pub fn with_names_of(mut self, other: Self) -> Self {
         self.names.extend(other.names);
+        self.short_ids.extend(other.short_ids);
         self
     }
 
@@ -71,22 +82,22 @@ impl Writers {
         replica == Some(&self.own_replica)
     }
 
-    /// Describes the author of a change for people. The end of its id tells it from other
-    /// replicas with the same name.
+    /// Describes the author of a change for people. A short id tells it from other replicas with
+    /// the same name.
     pub fn describe(&self, replica: Option<&str>) -> String {
         let is_own = self.is_own(replica);
+        let of_peer = replica
+            .and_then(|id| self.short_ids.get(id))
+            .map(String::as_str);
         match self.name(replica) {
             Some(name) if is_own => format!("this node ({name})"),
             None if is_own => "this node".into(),
             Some(name) if self.names.values().filter(|each| *each == name).count() > 1 => {
                 let id = replica.unwrap_or_default();
-                format!(
-                    "{name} ({})",
-                    id.get(id.len().saturating_sub(SHORT_ID_DIGITS)..)
-                        .unwrap_or(id)
-                )
+                let end = id.get(id.len().saturating_sub(SHORT_ID_DIGITS)..);
+                format!("{name} ({})", of_peer.or(end).unwrap_or(id))
             }
-            name => name.or(replica).unwrap_or("unknown").into(),
+            name => name.or(of_peer).or(replica).unwrap_or("unknown").into(),
         }
     }
 }

@@ -192,3 +192,27 @@ fn get_names_the_writers_without_opening_the_full_index() {
     });
     assert!(is_untouched);
 }
+
+#[test]
+#[ignore = "slow, but part of .ci/run"]
+fn a_node_has_one_short_id_and_its_history_claims_no_order() {
+    let folder = tempfile::tempdir().unwrap();
+    let [a, b] = &["a", "b"].map(|name| folder.path().join(name));
+    let served = [a, b].map(|store| Served::start(store, &["--name", "twin"]));
+    let ticket = ok(a, &["invite", "--address", served[0].address()]);
+    ok(b, &["join", ticket.trim(), "--yes"]);
+    ok(a, &["observe", "tea", "ep-1"]);
+    ok(a, &["remove", "tea"]);
+    ok(a, &["wait"]);
+    ok(b, &["observe", "tea", "--confidence", "0.6"]);
+    ok(b, &["wait"]);
+
+    let peers = ok(a, &["peers"]);
+    let peer = peers.lines().nth(1).unwrap().split("  ").next().unwrap();
+    assert!(peer.starts_with("twin ("), "{peers}");
+    for command in ["get", "history"] {
+        crate::until(command, || ok(a, &[command, "tea"]).contains(peer));
+    }
+    let said = crate::fails(a, 0, &["history", "tea"]);
+    assert!(said.contains("change 3 is from another node"), "{said}");
+}

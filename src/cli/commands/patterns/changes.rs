@@ -26,7 +26,9 @@ pub struct Observe {
     /// The pattern id. Choose a new one to create a pattern
     pattern: String,
     /// The ids of the episodes that support it
-    #[arg(required_unless_present_any = ["text", "label", "embedding", "metadata"])]
+    #[arg(required_unless_present_any = [
+        "confidence", "strength", "text", "label", "embedding", "metadata",
+    ])]
     episodes: Vec<String>,
     /// Confidence in the pattern, from 0 to 1
     #[arg(long, value_parser = ratio, allow_negative_numbers = true)]

@@ -106,22 +106,22 @@ fn report_overlaps(space: &Space) -> Result<()> {
         (
             overlaps.same_pattern,
             "same_pattern",
-            "patterns with opinions of several nodes",
+            "several nodes have given a confidence to one pattern, which shows their mean",
         ),
         (
             overlaps.same_meaning,
             "same_meaning",
-            "patterns that share episodes within a belief",
+            "patterns with one meaning cite a common episode, which their belief counts once",
         ),
         (
             overlaps.other_meaning,
             "other_meaning",
-            "different beliefs with the same episodes",
+            "beliefs with different meanings cite exactly the same episodes, and all are kept",
         ),
     ];
     kinds.retain(|(count, ..)| *count > 0);
     if !kinds.is_empty() {
-        say!("the metric of conflicts also counts overlaps, which need no action:");
+        say!("some patterns overlap, which needs no action:");
     }
     for (count, kind, meaning) in kinds {
         say!("  {kind} {count}: {meaning}");

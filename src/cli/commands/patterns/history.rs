@@ -109,16 +109,20 @@ fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &C
 
     if cli.is_for_terminal() {
         let fields = "number=change time replica=node removes removed=retracts episodes=cites \
-                      confidence strength label embedding text metadata concurrent_with";
+                      confidence strength label embedding text metadata concurrent_with=conflicts_with";
         cli.blocks(fields, rows)?;
     } else {
-        cli.rows("number=# time replica=node change concurrent_with", rows)?;
+        cli.rows(
+            "number=# time replica=node change concurrent_with=conflicts_with",
+            rows,
+        )?;
     }
     let current = default_if(ErrorKind::Damaged, space.get(&resolved))?;
     if !cli.json && !cli.is_for_terminal() {
         print_earlier_texts(&changes, current.as_ref(), options, cli)?;
     }
     if let Some(current) = &current {
+        report_unknown_order(&changes, number);
         report_survivors(&changes, current);
     }
     if partial > 0 {
@@ -168,6 +172,30 @@ fn report_survivors(changes: &[PastChange], current: &Pattern) {
             printable(&survivors)
         );
     }
+}
+
+/// Says which changes of other nodes may not have seen the last removal, although they are listed
+/// after it. A change that only adds leaves no trace of what its node had seen.
+fn report_unknown_order(changes: &[PastChange], number: impl Fn(&usize) -> Option<usize>) {
+    let Some(removal) = changes.iter().rposition(|change| change.is_removal) else {
+        return;
+    };
+    let is_unknown = |index: &usize| {
+        let change = &changes[*index];
+        (change.replica.is_none() || change.replica != changes[removal].replica)
+            && !change.concurrent.contains(&removal)
+    };
+    let unknown = (removal + 1..changes.len()).filter(is_unknown);
+    let rows = match unknown.filter_map(|index| number(&index)).collect_vec()[..] {
+        [] => return,
+        [only] => format!("change {only} is from another node than the last removal. It"),
+        [first, .., last] => {
+            format!(
+                "changes {first} to {last} include some from other nodes than the last removal. Each of those"
+            )
+        }
+    };
+    say!("{rows} either followed the removal, or was concurrent with it and has survived it");
 }
 
 /// Names a few episodes, and counts more.

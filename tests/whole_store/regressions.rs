@@ -511,3 +511,21 @@ fn a_snapshot_whose_events_were_in_a_lost_file_can_be_dumped_and_loaded() {
         ],
     );
 }
+
+#[test]
+fn a_removal_uses_the_meaning_that_only_its_tombstone_still_has() {
+    run(
+        1680091,
+        &[
+            (1, 0, Learn(0)),
+            (0, 0, Pull(1)),
+            (0, 0, EraseBelief(0)),
+            (1, 0, Learn(0)),
+            (1, 0, Retract(3)),
+            (1, 0, Pull(0)),
+            (2, 0, Learn(0)),
+            (1, 0, RemoveBelief(0)),
+            (2, 0, Learn(0)),
+        ],
+    );
+}

@@ -149,10 +149,15 @@ impl Lookup<'_> {
             if matches!(change, Change::Remove(_)) {
                 updates.extend(self.tombstones.start_rounds(&pattern));
             }
-            let Some(embedding) = pattern.meaning() else {
-                if self.tombstones.erased().has_lost_description(&pattern) {
-                    updates.extend(self.unmatched(change, pattern)?);
-                }
+            let mut meaning = pattern.meaning();
+            if meaning.is_none() && self.tombstones.erased().has_lost_description(&pattern) {
+                updates.extend(self.unmatched(change, &pattern)?);
+                // An earlier retraction may have left the embedding in the tombstone, which then
+                // applies to similar reports.
+                let tombstone = self.tombstones.position(&pattern.id);
+                meaning = tombstone.and_then(|at| self.tombstones.all()[at].pattern.meaning());
+            }
+            let Some(embedding) = meaning else {
                 continue;
             };
 
@@ -177,10 +182,10 @@ impl Lookup<'_> {
     }
 
     /// Returns the tombstone updates for a change to a pattern that has lost its embedding.
-    fn unmatched(&self, change: &Change, pattern: Pattern) -> Result<Vec<Change>> {
+    fn unmatched(&self, change: &Change, pattern: &Pattern) -> Result<Vec<Change>> {
         let episodes = match change {
             Change::Retract(_, episodes) => &pattern.episodes & episodes,
-            _ => pattern.episodes,
+            _ => pattern.episodes.clone(),
         };
         let mut others = self.search.citing(self.space, &episodes)?;
         others.retain(|id| *id != pattern.id);

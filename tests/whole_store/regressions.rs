@@ -515,7 +515,7 @@ fn a_snapshot_whose_events_were_in_a_lost_file_can_be_dumped_and_loaded() {
 #[test]
 fn a_removal_uses_the_meaning_that_only_its_tombstone_still_has() {
     run(
-        1680091,
+        1_680_091,
         &[
             (1, 0, Learn(0)),
             (0, 0, Pull(1)),
@@ -526,6 +526,22 @@ fn a_removal_uses_the_meaning_that_only_its_tombstone_still_has() {
             (2, 0, Learn(0)),
             (1, 0, RemoveBelief(0)),
             (2, 0, Learn(0)),
+        ],
+    );
+}
+
+#[test]
+fn a_compaction_after_a_drop_does_not_hide_it_from_an_erasure() {
+    run(
+        1_680_670,
+        &[
+            (1, 0, WriteNote(0)),
+            (0, 0, Pull(1)),
+            (0, 0, EraseNote(0)),
+            (2, 0, Pull(0)),
+            (2, 0, DropTenant),
+            (2, 0, AddTenant(1)),
+            (2, 0, DropTenant),
         ],
     );
 }

@@ -238,7 +238,7 @@ pub trait ErasureIo {
     }
     /// Applies changes atomically, and creates the space if it is missing.
     fn write(&mut self, space: &SpaceName, changes: Vec<Change>) -> Result<(), Self::Error>;
-    /// Returns the space and generation of each dropped replica that may still be in the log, in
+    /// Returns the space and generation of each dropped replica that may still be in a file, in
     /// the order of the drops.
     fn dropped_replicas(&mut self) -> Result<Vec<(SpaceName, u32)>, Self::Error>;
     /// Returns the keys that the log's records of dropped spaces refer to, among those of the

@@ -71,7 +71,7 @@ struct Reviewed {
     held: Held,
     /// The current stamp, or `None` while a replica is missing events of the request.
     stamp: Option<Digest>,
-    /// The stamp of the last drop, for as long as the log may have records of that replica.
+    /// The stamp of the last drop, for as long as a file may have data of that replica.
     drop_stamp: Option<Digest>,
     /// The time of the review.
     now: u64,

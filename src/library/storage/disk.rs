@@ -67,6 +67,9 @@ pub struct Disk {
     /// The highest space number seen in the records scanned on open.
     highest_space: Option<u16>,
     drops: Drops,
+    /// The number and the drop of the last replica of each space that has left the log since the
+    /// store was opened. The files of the index may still have its rows.
+    compacted_drops: BTreeMap<SpaceName, (u16, Position)>,
     /// How many space numbers were taken after this process last created a space.
     numbers_after_creation: usize,
     /// Numbers that are known to be free. Only filled once the highest number has been used.
@@ -217,6 +220,7 @@ impl Disk {
             numbers: BTreeMap::new(),
             highest_space: None,
             drops: Drops::default(),
+            compacted_drops: BTreeMap::new(),
             numbers_after_creation: 0,
             free_numbers: BTreeSet::new(),
             last_damage: None,
@@ -637,6 +641,13 @@ impl Disk {
     pub fn retired_spaces(&self) -> impl Iterator<Item = (u16, &SpaceName, Position)> {
         let retired = self.drops.retired.iter();
         retired.map(|(number, retired)| (*number, &retired.name, retired.position))
+    }
+
+    /// Like [`Disk::retired_spaces`], and also those that a compaction has removed from the log only.
+    pub fn dropped_replicas(&self) -> impl Iterator<Item = (u16, &SpaceName, Position)> {
+        let compacted = self.compacted_drops.iter();
+        let compacted = compacted.map(|(name, (number, position))| (*number, name, *position));
+        compacted.chain(self.retired_spaces())
     }
 
     /// Stages the row with the name of a space and its `complete_from` version vector.

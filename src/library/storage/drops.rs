@@ -109,10 +109,14 @@ impl Drops {
         self.highest = self.highest.max(later.highest);
     }
 
-    /// Forgets the retired numbers whose records have all been compacted away.
-    pub(super) fn forget_before(&mut self, log_start: Position) {
-        self.retired
-            .retain(|_, retired| retired.position >= log_start);
+    /// Forgets the retired numbers whose records have all been compacted away. Returns them in the
+    /// order of their drops.
+    pub(super) fn forget_before(&mut self, log_start: Position) -> Vec<(u16, Retired)> {
+        let retired = std::mem::take(&mut self.retired).into_iter();
+        let (mut gone, kept): (Vec<_>, _) = retired.partition(|(_, old)| old.position < log_start);
+        self.retired = BTreeMap::from_iter(kept);
+        gone.sort_by_key(|(_, old)| old.position);
+        gone
     }
 
     /// The first log position after the last drop of a space with this name, or 0 if the log has

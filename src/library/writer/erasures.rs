@@ -102,7 +102,7 @@ impl ErasureIo for &Writer {
     fn dropped_replicas(&mut self) -> Result<Vec<(SpaceName, u32)>> {
         self.inspect_store(|writer| {
             let disk = lock(&writer.disk);
-            let mut dropped: Vec<_> = disk.retired_spaces().collect();
+            let mut dropped: Vec<_> = disk.dropped_replicas().collect();
             dropped.sort_by_key(|(.., position)| *position);
             Ok(dropped
                 .into_iter()

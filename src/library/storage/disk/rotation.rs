@@ -116,7 +116,10 @@ impl Disk {
 
         // The file may be gone even after an error.
         let deleted = self.log.truncate(end);
-        self.drops.forget_before(self.log.start());
+        for (number, retired) in self.drops.forget_before(self.log.start()) {
+            let drop = (number, retired.position);
+            self.compacted_drops.insert(retired.name, drop);
+        }
         lock(&self.reader.runs).forget_before(self.log.start());
         if !self.has_known_damage() {
             for space in self.spaces.values_mut() {

@@ -49,7 +49,7 @@ struct Expected {
 }
 
 fn write(store: &Store, tenant: usize, pattern: &str) {
-    let observation = Observation::new(pattern).text(format!("{pattern} of {tenant}."));
+    let observation = Observation::new(pattern).text(format!("{pattern} of {tenant};"));
     store
         .space(name(tenant))
         .unwrap()
@@ -172,7 +172,7 @@ fn a_rolling_upgrade_and_downgrade_loses_revives_and_misplaces_nothing() {
         }
         assert_placed(nodes, &expected);
         for node in nodes {
-            let text = format!("first of {erased}.");
+            let text = format!("first of {erased};");
             until("the erased text is gone", || !contains(&node.store, &text));
         }
     }

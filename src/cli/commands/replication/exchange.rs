@@ -133,7 +133,7 @@ fn announce_excluded(store: &Store, folder: &UnsavedFolder) {
     if !excluded.is_empty() {
         say!(
             "these spaces are excluded from replication, but an exchange sends them anyway: \
-             {excluded}. A folder from `remote add` leaves them out"
+             {excluded}. `sync` with a folder from `remote add` leaves them out"
         );
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::node::scope::report_inherited_limits;
-use consilience::{PeerStatus, SpaceName, list_spaces};
+use consilience::{ErrorKind, PeerStatus, SpaceName, list_spaces};
 use consilience_memory::home::Home;
 use consilience_memory::remotes::{Location, Remotes, Report, StaleCopy};
 use consilience_memory::sharing::PERSONAL;
@@ -49,18 +49,26 @@ pub fn sync(options: Options, cli: &Cli) -> Result<()> {
         key,
     } = options;
     match address {
-        Some(address) => with_peer(address, timeout, key, cli),
+        Some(address) => with_peer(&address, timeout, key, cli),
         None => with_known(remote.as_ref(), timeout, key, cli),
     }
 }
 
-fn with_peer(address: String, timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
+fn with_peer(address: &str, timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
     let store = open_or_create(cli)?;
     home::with_key(&store, key, cli)?.connect()?;
     report_inherited_limits(&store, cli);
     let synced = store
         .cluster()
-        .sync_with(address, Duration::from_secs(timeout))?;
+        .sync_with(address, Duration::from_secs(timeout))
+        .inspect_err(|error| {
+            if error.kind() == ErrorKind::Invalid {
+                say!(
+                    "to sync with a remote, name it as `{}` lists it",
+                    cli.hint("remote")
+                );
+            }
+        })?;
     let row = json!({
         "peer_id": synced.peer,
         "sent_bytes": synced.traffic.sent,

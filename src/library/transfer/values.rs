@@ -257,8 +257,11 @@ impl<'a> Values<'a> {
             format!("; unknown fields: {names}")
         };
         // A line of JSON Lines that is not closed is noticed only where the next one starts.
-        let is_unclosed = error.is_syntax() && error.line() == 2 && error.column() == 1;
-        let what = if is_unclosed && is_at_token("{") {
+        let mut later = text.lines().skip(1).filter(|line| !line.trim().is_empty());
+        let is_unclosed = error.line() > 1
+            && text.starts_with('{')
+            && later.next().is_some_and(|next| next.starts_with('{'));
+        let what = if is_unclosed {
             format!("line {}: the object is not closed", self.start.line)
         } else {
             format!("line {line}: {what} at column {column}{hint}{names}")

@@ -69,6 +69,14 @@ fn corpus() -> Vec<(String, Difference)> {
             SAME,
         ),
         (citing(&["{{name}}"]), SAME),
+        (
+            citing(&[
+                "np.mean(x); np.sum(x)",
+                "Decimal('1E+3')",
+                "array(['#N/A'])",
+            ]),
+            SAME,
+        ),
         (citing(&[GUID]), LOST_BRACES),
         (citing(&[GUID, &format!("{GUID}; {{b}}")]), LOST_BRACES),
         (citing(&[lower, &format!("{lower}, {{b}}")]), LOST_BRACES),

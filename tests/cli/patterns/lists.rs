@@ -163,16 +163,20 @@ fn a_column_keeps_all_of_its_braces_or_none() {
         (&[small, big], json!([[small], [big]])),
         (&[small, "{a}; {b}"], json!([[small], ["{a}", "{b}"]])),
         (&[small, r#"["{a}"]"#], json!([[small], ["{a}"]])),
-        (&[big, "{a,b}"], json!([[upper], ["a", "b"]])),
-        (&[big, "{}"], json!([[upper], []])),
         (&["{{a}}", "{b}"], json!([["{{a}}"], ["b"]])),
     ] {
         assert_eq!(load_episodes(cells), (String::new(), expected), "{cells:?}");
     }
 
-    let (said, episodes) = load_episodes(&["{a}; {b}", "{a,c}"]);
-    assert_eq!(episodes, json!([["a", "b"], ["a", "c"]]));
-    assert!(said.contains("row 2, column episodes") && said.contains("lost its braces"));
+    for (cells, expected) in [
+        (["{a}; {b}", "{a,c}"], json!([["a", "b"], ["a", "c"]])),
+        ([big, "{a,b}"], json!([[upper], ["a", "b"]])),
+        ([big, "{}"], json!([[upper], []])),
+    ] {
+        let (said, episodes) = load_episodes(&cells);
+        assert_eq!(episodes, expected);
+        assert!(said.contains("row 2, column episodes") && said.contains("lost its braces"));
+    }
 }
 
 #[test]
@@ -192,7 +196,14 @@ fn printed_objects_are_read_as_they_were_meant_or_kept_with_a_warning() {
         assert_eq!(load_episodes(&[cell]), expected, "{cell}");
     }
 
-    for cell in ["412.0", "nan", "<Episode object at 0x7f>"] {
+    for cell in [
+        "412.0",
+        "nan",
+        "<Episode object at 0x7f>",
+        "Decimal('1E+3')",
+        "array([''])",
+        "b'abc'",
+    ] {
         let (said, episodes) = load_episodes(&["e", cell, cell]);
         assert_eq!(episodes, json!([["e"], [cell], [cell]]));
         let warning = format!("warning: row 3, column episodes: \"{cell}\"");
@@ -243,6 +254,8 @@ fn a_broken_first_line_of_observations_is_named() {
         r#"{"pattern": "a", "text": "x}"#,
         r#"{"pattern": "a", "text": x}"#,
         "{'pattern': 'a', 'text': 'x'}",
+        r#"{"pattern": "a", "text":"#,
+        "{\"pattern\": \"a\"\n",
     ] {
         for rest in ["", "{\"pattern\": \"b\", \"text\": \"y\"}\n"] {
             fs::write(file, format!("{first}\n{rest}")).unwrap();

@@ -27,7 +27,7 @@ pub struct Observe {
     pattern: String,
     /// The ids of the episodes that support it
     #[arg(required_unless_present_any = [
-        "confidence", "strength", "text", "label", "embedding", "metadata",
+        "confidence", "text", "label", "embedding", "metadata",
     ])]
     episodes: Vec<String>,
     /// Confidence in the pattern, from 0 to 1

@@ -35,11 +35,20 @@ pub fn detect_observations(mut input: Box<dyn BufRead>) -> (bool, Box<dyn BufRea
             .into_iter::<Map<String, Value>>()
             .next()
         {
-            Some(Ok(first)) => is_observation(&first),
+            Some(Ok(first)) => is_observation(&first) || is_misspelled(&first, json),
             _ => table::has_header(&start) || has_broken_first_line(json),
         }
     };
     (is_observations, Box::new(Cursor::new(start).chain(input)))
+}
+
+/// Whether the `first` object of `text` lacks an id, but the next line is an observation.
+fn is_misspelled(first: &Map<String, Value>, text: &str) -> bool {
+    let second = text
+        .lines()
+        .nth(1)
+        .and_then(|line| serde_json::from_str(line).ok());
+    !first.contains_key("pattern") && second.is_some_and(|second| is_observation(&second))
 }
 
 /// Whether text that does not start with a JSON object was meant as JSON Lines of observations.

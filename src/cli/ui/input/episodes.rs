@@ -67,56 +67,75 @@ fn is_upper_case_guid(id: &str) -> bool {
 /// Returns the ids in a trimmed cell.
 pub fn read(cell: &str, braces: Braces) -> Result<(Vec<String>, Option<Doubt>), String> {
     let (ids, doubt) = read_ids(cell, braces)?;
-    for id in &ids {
-        EpisodeId::new(intact_id(id)?).map_err(|error| error.to_string())?;
-    }
+    ids.iter().try_for_each(|id| check(id))?;
     Ok((ids, doubt))
 }
 
+fn check(id: &str) -> Result<(), String> {
+    EpisodeId::new(intact_id(id)?).map_err(|error| error.to_string())?;
+    Ok(())
+}
+
 fn read_ids(cell: &str, braces: Braces) -> Result<(Vec<String>, Option<Doubt>), String> {
-    let is_placeholder = |inner: &str| in_braces(inner).is_some();
     let inner = cell
         .strip_prefix('{')
         .and_then(|rest| rest.strip_suffix('}'));
-    if braces == Braces::Kept && in_braces(cell).is_some() || inner.is_some_and(is_placeholder) {
+    let is_placeholder = inner.and_then(in_braces).is_some();
+    if braces == Braces::Kept && in_braces(cell).is_some() || is_placeholder {
         return Ok((vec![cell.into()], None));
     }
 
     if let Some(items) = lists::read(cell).map_err(|why| rejection(cell, why))? {
-        let doubt = (cell == "[object Object]").then_some(PRINTED);
+        let doubt = match in_braces(cell) {
+            Some(id) if is_upper_case_guid(id) => Some(LOST_BRACES),
+            _ => (cell == "[object Object]").then_some(PRINTED),
+        };
         return Ok((items.into_iter().map(listed_id).try_collect()?, doubt));
     }
 
+    // What cannot be unwrapped into valid ids is kept, because earlier versions have loaded it.
     let printed = lists::in_printed_object(cell);
     if let Some(Ok(Some(items))) = printed.map(lists::read)
-        && let Ok(ids) = items.into_iter().map(listed_id).try_collect()
+        && let Ok(ids) = items
+            .into_iter()
+            .map(listed_id)
+            .try_collect::<_, Vec<_>, _>()
+        && ids.iter().all(|id| check(id).is_ok())
     {
         return Ok((ids, None));
     }
 
     let mut doubt = printed.map(|_| PRINTED);
     let mut ids = separated_ids(cell)?;
-    for id in &mut ids {
-        if let Some(inner) = lists::in_printed_scalar(id).filter(|_| printed.is_none()) {
+    for id in ids.iter_mut().filter(|_| printed.is_none()) {
+        let unbraced = in_braces(id).filter(|_| braces == Braces::OfList);
+        if let Some(inner) = lists::in_printed_scalar(id).filter(|inner| check(inner).is_ok()) {
             *id = inner;
-        } else if let Some(inner) = in_braces(id).filter(|_| braces == Braces::OfList) {
-            *id = inner.trim().into();
-            doubt =
-                Some("has lost its braces, because other cells of the column are lists in braces");
+        } else if let Some(inner) = unbraced.map(str::trim).filter(|inner| check(inner).is_ok()) {
+            *id = inner.into();
+            doubt = Some(LOST_BRACES);
         }
         doubt = doubt.or(doubt_about(id));
     }
     Ok((ids, doubt))
 }
 
+const LOST_BRACES: Doubt =
+    "has lost its braces, because other cells of the column are lists in braces";
 const PRINTED: Doubt = "looks like a printed object, and was kept as it is: export a JSON array";
 
 /// Finds what a program leaves of a value that is not the id.
 pub fn doubt_about(id: &str) -> Option<Doubt> {
-    let is_object = id.starts_with('<') && id.contains(" at 0x") || id.contains("dtype");
+    let call = id
+        .split_once('(')
+        .filter(|(name, _)| !name.is_empty() && !name.contains(' '));
+    let is_object = id.starts_with('<') && id.contains(" at 0x")
+        || id.contains("dtype:")
+        || id.starts_with("b'") && id.ends_with('\'')
+        || matches!(call, Some((_, rest)) if rest.starts_with('\'') || !rest.contains(')'));
     if is_whole_float(id) {
         Some("may be an integer that has become a float, and was kept as it is")
-    } else if lists::MISSING_VALUES.contains(&id) {
+    } else if lists::MISSING_VALUES.contains(&id) || ["NaT", "\\N"].contains(&id) {
         Some("may stand for a missing value, and was kept as an id")
     } else {
         is_object.then_some(PRINTED)

@@ -79,6 +79,10 @@ pub fn in_printed_object(cell: &str) -> Option<&str> {
 
 /// Returns the id in a text such as `UUID('…')` or `np.int64(7)`.
 pub fn in_printed_scalar(text: &str) -> Option<String> {
+    let kinds = ["np.int", "np.uint", "np.float", "np.str_"];
+    if text.starts_with("np.") && !kinds.iter().any(|kind| text.starts_with(kind)) {
+        return None;
+    }
     let (item, rest) = scalar(text)?.ok()?;
     (rest.is_empty() && !item.text.is_empty()).then_some(item.text)
 }

@@ -260,7 +260,8 @@ impl CellReader {
         if !value.is_null() {
             observation.fields.insert(column, value.to_string());
         }
-        Ok(episodes::doubt_about(cell.trim()).filter(|_| column == Column::Pattern))
+        Ok(episodes::doubt_about(cell.trim())
+            .filter(|_| matches!(column, Column::Space | Column::Pattern)))
     }
 
     /// Checks that an observation has what it needs, given the `columns` of its table.

@@ -257,10 +257,10 @@ impl<'a> Values<'a> {
             format!("; unknown fields: {names}")
         };
         // A line of JSON Lines that is not closed is noticed only where the next one starts.
-        let mut later = text.lines().skip(1).filter(|line| !line.trim().is_empty());
+        let mut lines = text.lines().map(str::trim_end).filter(|l| !l.is_empty());
         let is_unclosed = error.line() > 1
-            && text.starts_with('{')
-            && later.next().is_some_and(|next| next.starts_with('{'));
+            && matches!(lines.next(), Some(first) if first.starts_with('{') && !first.ends_with('['))
+            && matches!(lines.next(), Some(next) if next.starts_with('{'));
         let what = if is_unclosed {
             format!("line {}: the object is not closed", self.start.line)
         } else {

@@ -105,8 +105,12 @@ impl Store {
     }
 
     pub fn get_mut(&mut self, name: &SpaceName) -> Option<&mut Space> {
-        self.touched.insert(name.clone());
         self.spaces.get_mut(name)
+    }
+
+    /// Records a commit, which the state machine learns of before its next input.
+    pub fn touch(&mut self, name: &SpaceName) {
+        self.touched.insert(name.clone());
     }
 
     /// The version vector of a space. Empty if the space is missing.

@@ -215,6 +215,7 @@ impl Simulation {
         if space.is_membership_space() {
             self.expect_decisions(node, Duration::ZERO);
         }
+        self.machines[node].store.touch(&space);
         self.process(node).journal.record(&space);
         let event = Event::Committed(space, source);
         self.notify(node, event, COLLECT_MS, |writer| &mut writer.commits);

@@ -172,6 +172,8 @@ impl Spaces {
     pub fn set_stored(&mut self, changes: StoredSpaces, now: Instant) -> bool {
         let mut affected = Vec::new();
         for (space, state) in changes {
+            // A barrier can start before the commit itself is reported.
+            self.on_changed(&space, now);
             affected.extend(self.stored.set(space, state));
         }
         for space in &affected {

@@ -257,7 +257,7 @@ fn throttle(mut from: &TcpStream, mut to: &TcpStream) -> io::Result<()> {
 fn import_on_a_slow_link() -> Result<Figures> {
     /// The number of a node that does not exist, whose port leads to the first node.
     const PROXY: usize = 2;
-    let mut cluster = Cluster::new(0)?;
+    let mut cluster = Cluster::new(1)?;
     let mut first = cluster.start(0, None)?;
     first.ask("report 0 2")?;
 

@@ -97,9 +97,10 @@ fn bound(configuration: Configuration, operation: Operation) -> Growth {
         // An exchange lists the folder, to which other nodes write, and reports the versions of all
         // spaces. It opens no other space and no other file.
         (Configuration::Remote, _) if operation.writes() => Growth([12.0, 2000.0, 8.0]),
-        // Both ends of a stream remember what a dropped space had, so the streams start again.
+        // Both ends of a stream remember what a dropped space had, so the streams start again, and
+        // both nodes compare every space once.
         (Configuration::Peer | Configuration::Placed, Operation::AddAgain) => {
-            Growth([4.0, 1000.0, 8.0])
+            Growth([80.0, 40_000.0, 8.0])
         }
         // Other nodes know the selection by a hash of all its names, and by up to 2,048 keys.
         (Configuration::Placed, Operation::Place | Operation::Drop) => Growth([0.9, 400.0, 8.0]),
@@ -113,7 +114,7 @@ fn measure(configuration: Configuration, tenants: usize) -> [Cost; Operation::AL
     Operation::ALL.map(|operation| {
         let runs = match operation {
             Operation::Idle => 2,
-            _ if operation.visits_all() => 1,
+            Operation::Dump | Operation::Compact => 1,
             _ => RUNS,
         };
         let costs = (0..runs).map(|run| Cost::of(|| node.run(operation, run)));

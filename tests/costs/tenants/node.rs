@@ -234,7 +234,14 @@ impl Node {
             }
             Operation::Place => store.cluster().add_space(&format!("placed-{run}")).unwrap(),
             Operation::Drop => store.cluster().force_drop_space(&tenant).unwrap(),
-            Operation::AddAgain => store.cluster().add_space(&tenant).unwrap(),
+            Operation::AddAgain => {
+                store.cluster().add_space(&tenant).unwrap();
+                // The streams restart after a delay, and their pulls belong to this operation.
+                if self.is_connected {
+                    store.cluster().wait(TIMEOUT).unwrap();
+                    self.other.cluster().wait(TIMEOUT).unwrap();
+                }
+            }
             Operation::Status => assert!(!store.status().unwrap().spaces.is_empty()),
             Operation::Dump => store.dump(&mut io::sink()).unwrap(),
             Operation::Compact => {

@@ -105,8 +105,7 @@ mod updates;
 mod verdict;
 
 pub use self::content::{
-    cite, expire, has_lost_text, keep_content, keeps_content, keeps_text, real_embedding,
-    real_label,
+    expire, has_lost_text, keep_content, keeps_content, keeps_text, real_embedding, real_label,
 };
 pub use self::coverage::{CoveredPattern, Overrides, Related};
 pub use self::deleted::{ErasedHeader, NewDeletions, Retraction};

@@ -18,6 +18,11 @@ const FEW: usize = 100;
 const MANY: usize = 10 * FEW;
 /// The minimum of this many runs leaves out periodic work, and the first use of a cache.
 const RUNS: usize = 5;
+/// The most nodes of one size that are measured in a configuration.
+const NODES_MAX: usize = 4;
+
+/// The cost of each operation.
+type Costs = [Cost; Operation::ALL.len()];
 
 #[derive(Clone, Copy, Debug)]
 struct Cost {
@@ -108,8 +113,7 @@ fn bound(configuration: Configuration, operation: Operation) -> Growth {
     }
 }
 
-/// Returns the cost of each operation.
-fn measure(configuration: Configuration, tenants: usize) -> [Cost; Operation::ALL.len()] {
+fn measure(configuration: Configuration, tenants: usize) -> Costs {
     let mut node = Node::new(configuration, tenants);
     Operation::ALL.map(|operation| {
         let runs = match operation {
@@ -122,26 +126,50 @@ fn measure(configuration: Configuration, tenants: usize) -> [Cost; Operation::AL
     })
 }
 
+/// Prints the row of each operation, and returns those that exceed their bound.
+fn rows_over_bound(configuration: Configuration, [few, many]: [Costs; 2]) -> Vec<String> {
+    let mut failures = Vec::new();
+    for (operation, few, many) in itertools::izip!(Operation::ALL, few, many) {
+        let growth = Growth::between(few, many);
+        let row = format!("{configuration:?}, {operation:?}: {growth} for each tenant");
+        println!("{row}");
+
+        let is_too_large = if operation.visits_all() {
+            // Quadratic work would grow a hundredfold.
+            many.allocations > 15 * few.allocations + 2 * MANY
+        } else {
+            growth.exceeds(&bound(configuration, operation))
+        };
+        failures.extend(is_too_large.then_some(row));
+    }
+    failures
+}
+
+/// Network timers can add their work to every run of an operation. They never take any away, so
+/// further nodes are measured until the minimum of all is within the bounds.
+fn check(configuration: Configuration) -> Vec<String> {
+    let measure_both = || [FEW, MANY].map(|tenants| measure(configuration, tenants));
+    let mut lowest = measure_both();
+    for _ in 1..NODES_MAX {
+        if rows_over_bound(configuration, lowest).is_empty() {
+            return Vec::new();
+        }
+        let next = measure_both();
+        for (cost, next) in lowest
+            .as_flattened_mut()
+            .iter_mut()
+            .zip(next.as_flattened())
+        {
+            *cost = cost.min(*next);
+        }
+    }
+    rows_over_bound(configuration, lowest)
+}
+
 #[test]
 #[ignore = "slow, but part of .ci/run"]
 fn the_work_of_one_tenant_does_not_grow_with_the_others() {
     let _guard = exclusive();
-    let mut failures = Vec::new();
-    for configuration in Configuration::ALL {
-        let [few, many] = [FEW, MANY].map(|tenants| measure(configuration, tenants));
-        for (operation, few, many) in itertools::izip!(Operation::ALL, few, many) {
-            let growth = Growth::between(few, many);
-            let row = format!("{configuration:?}, {operation:?}: {growth} for each tenant");
-            println!("{row}");
-
-            let is_too_large = if operation.visits_all() {
-                // Ten times the tenants would be up to a hundred times the work, if it were quadratic.
-                many.allocations > 15 * few.allocations + 2 * MANY
-            } else {
-                growth.exceeds(&bound(configuration, operation))
-            };
-            failures.extend(is_too_large.then_some(row));
-        }
-    }
+    let failures: Vec<_> = Configuration::ALL.into_iter().flat_map(check).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

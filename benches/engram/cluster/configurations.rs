@@ -1,4 +1,4 @@
-//! What one tenant's work costs with placement, a remote, erasures, a replaced node or a slow link.
+//! The cost of one tenant's work with placement, a remote, erasures, a replaced node or a slow link.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

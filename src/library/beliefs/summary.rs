@@ -235,7 +235,7 @@ impl BeliefSummaries {
         Ok(self.word_index.get().map(Arc::as_ref))
     }
 
-    /// Returns the words of each member, without the quotes of episodes that its belief lacks.
+    /// Returns the words of each member, without the quotes of episodes outside its belief.
     fn words(&self) -> Option<Vec<Words>> {
         let members = self.by_id.len() + self.by_member.len();
         if members > lowered(Limit::WordIndex).unwrap_or(WORD_INDEX_MAX) {

@@ -1,4 +1,4 @@
-//! `consilience sync`: syncs once, with one peer or remote, or with everything that the store knows.
+//! `consilience sync`: syncs once, with one peer or remote, or with all that the store knows.
 
 use std::collections::BTreeSet;
 use std::path::Path;

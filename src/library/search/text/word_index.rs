@@ -40,7 +40,7 @@ impl WordIndex {
         Ok(Self { words, index })
     }
 
-    /// What the index was built from.
+    /// The source from which the index was built.
     pub fn words(&self) -> &[Words] {
         &self.words
     }

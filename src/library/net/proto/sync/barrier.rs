@@ -473,7 +473,7 @@ impl Barrier {
         }
     }
 
-    /// Explains why a neighbor is not in sync, if that is known. Asks one that lacks spaces.
+    /// Explains why a neighbor is not in sync, if that is known. Asks it if spaces are missing.
     fn problem(
         &mut self,
         id: &PeerId,

@@ -170,7 +170,7 @@ impl Turns {
     }
 
     /// Call this when a pull from `peer` has stored something. `waiting` are the spaces that are
-    /// new or lack events, and need that link. Returns whether the batch must be aborted.
+    /// new or behind, and need that link. Returns whether the batch must be aborted.
     pub fn on_stored<'a>(
         &mut self,
         peer: PeerId,

@@ -6,9 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use consilience::storage::{Batch, Index, MemoryIndex, TemporaryFiles, Visit};
 use consilience::writer::{Result, Writer};
-use consilience_crdt::model::{Key, SpaceName};
+use consilience_crdt::model::{Change, Key, SpaceName};
 
 use crate::support::{episodes, observe, pattern, writer};
+
+/// The first byte of the key of a pattern's row.
+const PATTERN_ROWS: u8 = 2;
 
 /// An index whose reads fail as sled's do after a power cut, until it is cleared.
 struct CorruptIndex {
@@ -101,4 +104,25 @@ fn every_access_rebuilds_a_corrupt_index() {
         assert_eq!(access(&writer, &space), Ok(1), "{name}");
         assert!(!is_corrupt.load(Ordering::SeqCst), "{name}");
     }
+}
+
+#[test]
+fn a_compaction_that_misses_a_row_rebuilds_the_index_and_loses_nothing() {
+    let index = MemoryIndex::default();
+    let writer = writer(TemporaryFiles::default(), index.clone());
+    let space = SpaceName::new("space").unwrap();
+    writer.create_space(&space).unwrap();
+    let change = Change::CiteMissing(pattern("tea"), episodes(&["one"]));
+    writer.write(&space, vec![(change, 1)]).unwrap();
+
+    let mut deletions = Batch::new();
+    let mut visit = |key: &[u8], _: &[u8]| Ok(deletions.insert(key.into(), None).is_none());
+    index.scan(&[PATTERN_ROWS], &[], &mut visit).unwrap();
+    assert_eq!(deletions.len(), 1);
+    index.apply(&deletions).unwrap();
+
+    writer.rewrite().unwrap();
+    assert!(writer.verify().unwrap().is_empty());
+    let (ids, _) = writer.ids(&space, Key::default()).unwrap();
+    assert_eq!(ids, [pattern("tea")]);
 }

@@ -11,8 +11,9 @@ use consilience_crdt::replica::{
     Client, Erased, ErasedPatterns, Next, Outcome, Protocol, Replica, Response, Server, Storage,
 };
 use consilience_sim::Random;
+use itertools::Itertools;
 
-use crate::support::{episodes, pattern};
+use crate::support::{describe, episodes, pattern, seeds, text};
 
 const DAMAGED: usize = 0;
 const REMOVER: usize = 1;
@@ -324,4 +325,86 @@ fn a_peer_that_lacks_an_erasure_still_narrows_the_doubt_about_other_patterns() {
     pull(&mut nodes, DAMAGED, REMOVER);
     pull(&mut nodes, DAMAGED, AWAY);
     assert!(!nodes[DAMAGED].has("kept") && !nodes[DAMAGED].has("removed"));
+}
+
+/// Returns a cluster in which `DAMAGED` has lost the only copy of a text of `kept`, but not its
+/// index. Each node has also cited an episode of its own.
+fn cluster_after_a_lost_text() -> Vec<Node> {
+    let mut nodes = cluster();
+    let damaged = &mut nodes[DAMAGED];
+    let file = damaged.seal();
+    let change = describe("kept", 1, text("unsent"));
+    damaged.replica.write(&change, 1).unwrap();
+    damaged.seal();
+
+    for (number, node) in nodes.iter_mut().enumerate() {
+        let change = Change::CiteMissing(pattern("kept"), episodes(&[&number.to_string()]));
+        node.replica.write(&change, 1).unwrap();
+    }
+
+    let damaged = &mut nodes[DAMAGED];
+    damaged.seal();
+    damaged.files.delete(file).unwrap();
+    damaged.restart(true, 10);
+    damaged.replica.rewrite_log().unwrap();
+    assert!(!damaged.replica.has_damaged_log() && damaged.replica.lost().len() == 1);
+    nodes
+}
+
+#[test]
+fn accepting_a_lost_text_deletes_no_other_write_to_its_pattern() {
+    for seed in seeds(20, 2_000) {
+        let mut random = Random::new(seed);
+        let mut nodes = cluster_after_a_lost_text();
+        let mut pairs: Vec<_> = (0..NODES).permutations(2).collect();
+        let mut sync_all = |nodes: &mut [Node]| {
+            pairs.sort_by_cached_key(|_| random.number());
+            for pair in &pairs {
+                // New events and short logs make each pull a catch-up between unequal vectors.
+                for node in pair {
+                    nodes[*node].cite(&random.number().to_string());
+                    nodes[*node].replica.rewrite_log().unwrap();
+                }
+                pull(nodes, pair[0], pair[1]);
+            }
+        };
+
+        sync_all(&mut nodes);
+        for node in (0..NODES).map(|step| (step + seed as usize) % NODES) {
+            nodes[node].replica.accept_loss().unwrap();
+            sync_all(&mut nodes);
+        }
+
+        for node in &mut nodes {
+            node.restart(seed % 2 == 0, 20);
+            let kept = node.replica.get(&pattern("kept")).unwrap().unwrap();
+            assert_eq!(kept.episodes, episodes(&["episode", "0", "1", "2"]));
+            assert_eq!(kept.text, None);
+        }
+    }
+}
+
+#[test]
+fn any_peer_with_the_text_ends_an_inherited_loss_also_if_the_pattern_has_changed() {
+    let mut nodes = cluster();
+    let change = describe("kept", 1, text("old"));
+    let file = nodes[DAMAGED].seal();
+    nodes[DAMAGED].replica.write(&change, 1).unwrap();
+    nodes[DAMAGED].seal();
+    pull(&mut nodes, AWAY, DAMAGED);
+
+    let damaged = &mut nodes[DAMAGED];
+    let change = Change::CiteMissing(pattern("kept"), episodes(&["later"]));
+    damaged.replica.write(&change, 1).unwrap();
+    damaged.seal();
+    damaged.files.delete(file).unwrap();
+    damaged.restart(true, 10);
+    damaged.replica.rewrite_log().unwrap();
+    pull(&mut nodes, REMOVER, DAMAGED);
+    assert_eq!(nodes[REMOVER].replica.lost().len(), 1);
+
+    // This peer lacks an event of the others, but has the text.
+    pull(&mut nodes, REMOVER, AWAY);
+    let kept = nodes[REMOVER].replica.get(&pattern("kept")).unwrap();
+    assert_eq!(kept.unwrap().text.unwrap().as_str(), "old");
 }

@@ -545,3 +545,27 @@ fn a_compaction_after_a_drop_does_not_hide_it_from_an_erasure() {
         ],
     );
 }
+
+#[test]
+fn a_text_that_one_node_has_lost_takes_no_write_of_a_peer_with_it() {
+    run(
+        1_681_156,
+        &[
+            (0, 0, WriteNote(1)),
+            (0, 0, EraseTenant),
+            (2, 0, WriteNote(0)),
+            (0, 0, WriteNote(0)),
+            (1, 0, WriteNote(0)),
+            (1, 0, LoseStore),
+            (1, 0, ForgetMany(32)),
+            (1, 1, Pull(2)),
+            (1, 0, CiteAgain(50)),
+            (2, 0, Retract(53)),
+            (2, 0, Pull(0)),
+            (2, 0, LoseLogFile(23)),
+            (1, 1, Pull(2)),
+            (2, 0, WriteNote(0)),
+            (2, 0, LoseIndex),
+        ],
+    );
+}

@@ -1,12 +1,14 @@
 //! Tracks patterns that were lost to corruption, and restores them.
 //!
-//! A lost pattern is not a removed pattern. It keeps its digest in the Merkle tree, so any peer's
-//! state with the same digest restores it. If it changes while lost, it gets a random digest, and
-//! only a peer that has all of its events can restore it.
+//! A lost pattern is not a removed pattern. While the index is intact, it **lacks only contents:**
+//! texts, embeddings or metadata. Its loss record lists no events, and the entries change and
+//! replicate as usual. A peer that merges them lacks the same contents, but no entry. Any peer or
+//! write that has those contents restores the pattern.
 //!
-//! If the index still has its entries, a lost pattern **lacks only contents:** texts, embeddings or
-//! metadata. Its loss record then lists no events, and the entries change and replicate as usual.
-//! Any peer or write that has those contents restores it.
+//! A pattern can also **lack entries,** if an earlier version has marked it so, or a peer's state
+//! was too large to fetch. It keeps its digest in the Merkle tree, so any peer's state with the same
+//! digest restores it. If it changes while lost, it gets a random digest, and only a peer that has
+//! all of its events can restore it.
 //!
 //! Damage is detected when a record is read. While the index is intact, only a repair or a
 //! compaction marks patterns as lost, and a pull asks for a pattern only once it is marked.
@@ -32,7 +34,8 @@ use crate::model::{Content, Digest, Entries, Key, PatternId, Versions};
 pub(super) const RESTORE_MAX: usize = 1024;
 
 impl<S: Storage + ?Sized> Replica<S> {
-    /// Marks a pattern as lost: its stored entries cannot be read.
+    /// Discards the entries of a pattern and marks it as lost, as earlier versions do.
+    #[cfg(feature = "internals")]
     pub fn lose(&mut self, key: Key) -> Result<()> {
         self.merge_all()?;
         let Some(digest) = self.digest(&key)? else {

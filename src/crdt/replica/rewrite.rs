@@ -253,9 +253,9 @@ impl<S: Storage + ?Sized> Replica<S> {
                 entries: stored.entries,
                 contents: contents.into_values().collect(),
             });
-        } else if lost.is_none() {
-            self.lose(key)?;
-            lost = self.lost.get(&key).cloned();
+        } else if lost.is_none() && self.digest(&key)?.is_some() {
+            // The index has lost the row. This read fails, so that the storage rebuilds its index.
+            self.storage.digest(&key)?;
         }
         self.record(Record::Snapshot { key, state, lost }).map(drop)
     }

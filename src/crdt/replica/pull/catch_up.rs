@@ -473,14 +473,13 @@ impl CatchUpClient {
         let digests = state.entries.contents();
         let position = replica.record(Record::Fetched(state))?;
 
-        let missing = missing_contents(replica, &pattern, digests);
-        let mut theirs = Theirs::Fetched(position);
-        // When the request listed digests, the server may omit embeddings and texts.
+        // When the request listed digests, the server may omit embeddings and texts. Otherwise it
+        // has lost those that are missing, and the entries are merged without them.
         if matches!(&self.requested, PendingRequest::Fetch(listed) if !listed.is_empty()) {
-            self.needed.extend(missing);
-        } else if !missing.is_empty() {
-            theirs = Theirs::Lost;
+            self.needed
+                .extend(missing_contents(replica, &pattern, digests));
         }
+        let theirs = Theirs::Fetched(position);
         self.result.patterns.insert(replica.key(&pattern), theirs);
         Ok(())
     }

@@ -26,7 +26,7 @@ use super::binding::{Binder, Binding, has_all_events, overlooks_missing_start};
 use super::blocks::{PatternRows, repair_torn_patterns};
 use super::continuity::check_continuity;
 use super::deltas;
-use super::drops::{self, DroppedSpace, Drops};
+use super::drops::{self, CompactedDrops, DroppedSpace, Drops};
 use super::index::checkpoint::Checkpoint;
 use super::index::rows::{
     self, DROPS, Events, HAS_BLOCKS, Kind, POSITION, actor_of, damaged, events_key,
@@ -67,9 +67,7 @@ pub struct Disk {
     /// The highest space number seen in the records scanned on open.
     highest_space: Option<u16>,
     drops: Drops,
-    /// The number and the drop of the last replica of each space that has left the log since the
-    /// store was opened. The files of the index may still have its rows.
-    compacted_drops: BTreeMap<SpaceName, (u16, Position)>,
+    compacted_drops: CompactedDrops,
     /// How many space numbers were taken after this process last created a space.
     numbers_after_creation: usize,
     /// Numbers that are known to be free. Only filled once the highest number has been used.
@@ -220,7 +218,7 @@ impl Disk {
             numbers: BTreeMap::new(),
             highest_space: None,
             drops: Drops::default(),
-            compacted_drops: BTreeMap::new(),
+            compacted_drops: CompactedDrops::default(),
             numbers_after_creation: 0,
             free_numbers: BTreeSet::new(),
             last_damage: None,
@@ -385,6 +383,7 @@ impl Disk {
         self.visit(Kind::Lost, |_, _, _| Ok(()))?;
         let indexed_drops = Drops::from_index(&*self.reader.index)?;
         self.drops = indexed_drops.clone();
+        self.compacted_drops = CompactedDrops::from_index(&*self.reader.index)?;
         let from = position.unwrap_or(self.log.start());
         self.find_missing_tails(from)?;
         self.scan_unindexed(from)?;
@@ -643,11 +642,10 @@ impl Disk {
         retired.map(|(number, retired)| (*number, &retired.name, retired.position))
     }
 
-    /// Like [`Disk::retired_spaces`], and also those that a compaction has removed from the log only.
+    /// The dropped replicas that may still have data in the log or in the files of the index, in
+    /// the form of [`Disk::retired_spaces`]. A replica can appear twice.
     pub fn dropped_replicas(&self) -> impl Iterator<Item = (u16, &SpaceName, Position)> {
-        let compacted = self.compacted_drops.iter();
-        let compacted = compacted.map(|(name, (number, position))| (*number, name, *position));
-        compacted.chain(self.retired_spaces())
+        self.compacted_drops.iter().chain(self.retired_spaces())
     }
 
     /// Stages the row with the name of a space and its `complete_from` version vector.

@@ -21,7 +21,7 @@ use consilience_crdt::replica::Position;
 use serde::{Deserialize, Serialize};
 
 use super::index::rows;
-use super::index::rows::{BLOCKS, DROPS, Kind, damaged};
+use super::index::rows::{BLOCKS, COMPACTED_DROPS, DROPS, Kind, damaged};
 use super::index::{Batch, Index};
 use super::log::{END, Log, RawRecord};
 
@@ -109,14 +109,10 @@ impl Drops {
         self.highest = self.highest.max(later.highest);
     }
 
-    /// Forgets the retired numbers whose records have all been compacted away. Returns them in the
-    /// order of their drops.
-    pub(super) fn forget_before(&mut self, log_start: Position) -> Vec<(u16, Retired)> {
-        let retired = std::mem::take(&mut self.retired).into_iter();
-        let (mut gone, kept): (Vec<_>, _) = retired.partition(|(_, old)| old.position < log_start);
-        self.retired = BTreeMap::from_iter(kept);
-        gone.sort_by_key(|(_, old)| old.position);
-        gone
+    /// Forgets the retired numbers whose records have all been compacted away.
+    pub(super) fn forget_before(&mut self, log_start: Position) {
+        self.retired
+            .retain(|_, retired| retired.position >= log_start);
     }
 
     /// The first log position after the last drop of a space with this name, or 0 if the log has
@@ -124,6 +120,38 @@ impl Drops {
     pub(super) fn end_of_last_drop(&self, name: &SpaceName) -> Position {
         let drops = self.retired.values().filter(|old| old.name == *name);
         drops.map(|old| old.position + 1).max().unwrap_or(0)
+    }
+}
+
+/// For each name, the number and the position of the last drop that a compaction has removed from
+/// the log. Only the index stores this, because only its files can still have data of the replica.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct CompactedDrops(BTreeMap<SpaceName, (u16, Position)>);
+
+impl CompactedDrops {
+    pub(super) fn from_index(index: &dyn Index) -> io::Result<Self> {
+        let row = index.get(COMPACTED_DROPS)?;
+        row.map_or(Ok(Self::default()), |row| read(&row).map_err(damaged))
+    }
+
+    /// Adds those of `drops` that precede `until`, and returns whether there are any.
+    pub(super) fn add_before(&mut self, drops: &Drops, until: Position) -> bool {
+        let mut has_any = false;
+        for (number, Retired { name, position }) in &drops.retired {
+            if *position < until {
+                let last = self.0.entry(name.clone()).or_default();
+                if last.1 <= *position {
+                    *last = (*number, *position);
+                }
+                has_any = true;
+            }
+        }
+        has_any
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u16, &SpaceName, Position)> {
+        let drops = self.0.iter();
+        drops.map(|(name, (number, position))| (*number, name, *position))
     }
 }
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use consilience::storage::{Files, Index, Log, MemoryIndex, TemporaryFiles};
+use consilience::storage::{Disk, Files, Index, Log, MemoryIndex, TemporaryFiles};
 use consilience::writer::Writer;
 use consilience::{Error, ErrorReason, Maintenance, Store};
 use consilience_crdt::model::codec::{encode, read};
@@ -348,4 +348,32 @@ fn damaged_drop_records_do_not_mix_two_replicas_of_a_space() {
         assert_eq!(store.spaces().unwrap(), ["s"]);
         assert_eq!(ids(&writer_of(&store), "s"), ["new".to_owned()].into());
     }
+}
+
+#[test]
+fn a_drop_that_has_left_the_log_is_remembered_for_erasures_after_a_kill() {
+    let (files, index) = (TemporaryFiles::default(), MemoryIndex::default());
+    let writer = support::writer(files.clone(), index.clone());
+    writer.create_space(&name("s")).unwrap();
+    cite(&writer, "s", "a").unwrap();
+    drop_space(&writer, "s");
+    drop(writer);
+
+    let open = || Disk::open(Arc::new(files.clone()), Arc::new(index.clone())).unwrap();
+    let dropped = |disk: &Disk| -> Vec<_> {
+        let replicas = disk.dropped_replicas();
+        replicas
+            .map(|(number, name, _)| (number, name.clone()))
+            .collect()
+    };
+    let mut disk = open();
+    let before = dropped(&disk);
+    assert_eq!(before, [(0, name("s"))]);
+
+    let end = disk.seal_files().unwrap();
+    disk.truncate(end).unwrap();
+    assert_eq!(disk.retired_spaces().count(), 0);
+    assert_eq!(dropped(&disk), before);
+    drop(disk);
+    assert_eq!(dropped(&open()), before);
 }

@@ -10,7 +10,7 @@ use consilience_crdt::replica::Position;
 use crdts::CvRDT;
 
 use super::Disk;
-use crate::storage::index::rows::{REWRITE, RewriteCursor, damaged};
+use crate::storage::index::rows::{COMPACTED_DROPS, REWRITE, RewriteCursor, damaged};
 use crate::storage::sharing::lock;
 use crate::storage::starts::read_start_records;
 
@@ -88,6 +88,9 @@ impl Disk {
     pub fn prepare_truncation(&mut self, until: Position) -> io::Result<()> {
         // The remaining files must describe all spaces, and contain the position of the index.
         self.append_start_records()?;
+        if self.compacted_drops.add_before(&self.drops, until) {
+            self.stage(COMPACTED_DROPS.into(), Some(encode(&self.compacted_drops)));
+        }
         self.stage_position(self.log.end());
         self.commit()?;
 
@@ -116,10 +119,7 @@ impl Disk {
 
         // The file may be gone even after an error.
         let deleted = self.log.truncate(end);
-        for (number, retired) in self.drops.forget_before(self.log.start()) {
-            let drop = (number, retired.position);
-            self.compacted_drops.insert(retired.name, drop);
-        }
+        self.drops.forget_before(self.log.start());
         lock(&self.reader.runs).forget_before(self.log.start());
         if !self.has_known_damage() {
             for space in self.spaces.values_mut() {

@@ -72,6 +72,8 @@ pub const ACTIVE_CHECKSUM: &[u8] = &[0, 0];
 pub const SLED_SNAPSHOT: &[u8] = &[0, 1];
 /// The dropped spaces and retired space numbers: see `storage/drops.rs`.
 pub const DROPS: &[u8] = &[0, 2];
+/// The drops whose records have left the log: see `storage/drops.rs`.
+pub const COMPACTED_DROPS: &[u8] = &[0, 3];
 
 /// The first bytes of the key of a block. No space has this number, and it puts the blocks after
 /// the loss records of lost patterns and before the heads: see `blocks/recovery.rs`.

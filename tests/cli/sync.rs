@@ -9,5 +9,3 @@ pub mod oracle;
 mod placement;
 mod privacy;
 mod replacement;
-#[cfg(target_os = "linux")]
-mod scale;

@@ -7,12 +7,13 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from .measure import MEGABYTE
 
@@ -61,6 +62,40 @@ def wait(process: subprocess.Popen[bytes], start: float) -> Cost:
         raise subprocess.CalledProcessError(process.returncode, process.args)
     cpu_seconds = usage.ru_utime + usage.ru_stime
     return Cost(duration, cpu_seconds, usage.ru_oublock * 512, usage.ru_maxrss * 1024 / MEGABYTE)
+
+
+def ask(store: Path, *arguments: str) -> Any:
+    """Run a command, and return its JSON output."""
+    line = command(store, "--json", *arguments)
+    return json.loads(subprocess.run(line, check=True, capture_output=True).stdout)
+
+
+@contextmanager
+def serve(store: Path, *arguments: str | Path, port: int = 0) -> Iterator[subprocess.Popen[bytes]]:
+    """Run `serve` on the loopback interface. It prints a line once it is listening."""
+    address = f"/ip4/127.0.0.1/tcp/{port}"
+    line = command(store, "--json", "serve", "--no-mdns", "--listen", address, *arguments)
+    with subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
+        try:
+            assert process.stdout
+            if not process.stdout.readline():
+                raise subprocess.CalledProcessError(process.wait(), line)
+            yield process
+        finally:
+            process.terminate()
+
+
+def isolate() -> None:
+    """Restart this program in a new network namespace, whose loopback has the MTU of Ethernet."""
+    if "BENCHES_ISOLATED" not in os.environ:
+        os.environ["BENCHES_ISOLATED"] = "1"
+        shell = ["sh", "-c", 'ip link set lo up mtu 1500 && exec "$@"', "sh"]
+        os.execvp("unshare", ["unshare", "-rn", *shell, sys.executable, *sys.orig_argv[1:]])
+
+
+def received_bytes() -> int:
+    """Return the bytes that have passed the loopback interface, with all headers."""
+    return int(Path("/proc/net/dev").read_text().split("lo:")[1].split()[0])
 
 
 def require_model() -> None:

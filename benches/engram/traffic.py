@@ -6,27 +6,29 @@ The cluster gains five patterns a minute, each with 768 dimensions and 100 episo
 those of the loopback interface in a new network namespace, with all headers. Needs Linux.
 """
 
-import os
 import random
-import sys
 import time
 import uuid
 from contextlib import ExitStack
 from pathlib import Path
 
-from ..common.command import command, hide_model, run, scratch, write_lines
+from ..common.command import (
+    ask,
+    command,
+    hide_model,
+    isolate,
+    received_bytes,
+    run,
+    scratch,
+    serve,
+    write_lines,
+)
 from ..common.measure import print_table
-from ..sync.initial import ask, serve
 
 NODES, PATTERNS, DIMENSIONS, EPISODES = 10, 10, 768, 100
 SECONDS_PER_PATTERN = 12
 # The time for the traffic after the joins to end.
 SETTLE_SECONDS = 15
-
-
-def received_bytes() -> int:
-    """Return the bytes that all nodes have received."""
-    return int(Path("/proc/net/dev").read_text().split("lo:")[1].split()[0])
 
 
 def write_pattern(store: Path, number: int) -> None:
@@ -62,10 +64,7 @@ def measure(stores: list[Path]) -> float:
 
 def main() -> None:
     """Print the traffic."""
-    if sys.argv[1:] != ["--isolated"]:
-        line = 'ip link set lo up mtu 1500 && exec "$0" -m benches.engram.traffic --isolated'
-        os.execlp("unshare", "unshare", "-rn", "sh", "-c", line, sys.executable)
-
+    isolate()
     hide_model()
     with scratch() as directory, ExitStack() as nodes:
         stores = [directory / f"node-{number}" for number in range(NODES)]

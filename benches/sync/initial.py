@@ -8,19 +8,25 @@ is faster, but a node does not trust another node's index. Needs 4 GB in the tem
 """
 
 import argparse
-import json
 import os
 import random
 import shutil
 import string
-import subprocess
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
-from ..common.command import command, hide_model, megabytes, run, scratch, wait, write_lines
+from ..common.command import (
+    ask,
+    command,
+    hide_model,
+    megabytes,
+    run,
+    scratch,
+    serve,
+    wait,
+    write_lines,
+)
 from ..common.datasets import read_beam
 from ..common.measure import Figures, print_table
 
@@ -40,25 +46,6 @@ def random_texts(count: int) -> Iterator[str]:
     ]
     for _ in range(count):
         yield " ".join(generator.choices(words, k=WORDS_PER_TEXT))
-
-
-def ask(store: Path, *arguments: str) -> Any:
-    """Run a command, and return its JSON output."""
-    line = command(store, "--json", *arguments)
-    return json.loads(subprocess.run(line, check=True, capture_output=True).stdout)
-
-
-@contextmanager
-def serve(store: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """Run `serve`, which prints a line once it is listening."""
-    line = command(store, "--json", "serve", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0")
-    with subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
-        try:
-            assert process.stdout
-            process.stdout.readline()
-            yield process
-        finally:
-            process.terminate()
 
 
 def copy_seconds(files: list[Path]) -> float:

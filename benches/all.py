@@ -10,6 +10,7 @@ A Python program that is run directly uses the installed package, and the comman
 import argparse
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -32,6 +33,7 @@ PROGRAMS = {
     "peers/large-set": "large-set --runs 3",
     "sync/initial.py": "--beam={beam}",
     "sync/remotes.py": "",
+    "sync/nodes.py": "",
     "storage/databases.rs": "",
     "storage/stores.py": "",
     "storage/growth.rs": "",
@@ -59,15 +61,27 @@ class Ratio(NamedTuple):
     """A row of the final table, and where a program prints its figures."""
 
     workload: str
-    row: str
+    row: str | None = None
+    """The label of a row. Without one, the worst of all rows counts, and the result names it."""
     table: str = ""
-    """The start of the table's title. Of several such tables, the worst ratio counts."""
-    ours: str = "consilience"
-    """The column with our figure."""
-    ignored: tuple[str, ...] = ("ratio",)
-    """The columns that are not peers."""
+    """A part of the table's title. Of several such tables, the worst ratio counts."""
 
 
+class Comparison(NamedTuple):
+    """Our cost divided by that of the best peer, in one row of one table."""
+
+    ratio: float
+    peer: str
+    label: str
+    is_lower_bound: bool = False
+
+
+# The rows that match are not costs: they are recalls, or ratios already.
+NOT_A_COST = re.compile(r", %$|^as a multiple")
+# In these rows, a peer's cell is empty if its time is below this resolution of the CPU clock.
+RESOLUTIONS = {"first listing, ms": 10}
+
+# Each workload that has a peer ends with its worst ratio.
 RATIOS = {
     "peers/replication": [
         Ratio("replicated store: durable inserts", "durable inserts per second"),
@@ -75,29 +89,40 @@ RATIOS = {
         Ratio("replicated store: sync of 1%", "1 % update: seconds"),
         Ratio("replicated store: latency", "one write until the other node reads it, ms"),
         Ratio("replicated store: disk space", "disk use of the writer, MB"),
+        Ratio("replicated store"),
     ],
     "peers/cluster": [
         Ratio("ten nodes: traffic", "bytes received per byte written"),
         Ratio("ten nodes: latency", "until all nodes read a write: median, ms"),
+        Ratio("ten nodes"),
     ],
-    "peers/tenants": [Ratio("100 tenants: traffic", "traffic per node, KB/s")],
-    "peers/slow-link": [Ratio("slow link: initial sync", "initial sync: seconds")],
-    "peers/large-set": [Ratio("one addition to a large set", "one durable addition, µs")],
+    "peers/tenants": [
+        Ratio("100 tenants: traffic", "traffic per node, KB/s"),
+        Ratio("100 tenants"),
+    ],
+    "peers/slow-link": [
+        Ratio("slow link: initial sync", "initial sync: seconds"),
+        Ratio("slow link"),
+    ],
+    "peers/large-set": [Ratio("large set")],
     "sync/remotes.py": [
         Ratio("git remote: send a fact", "send one fact, beside `git push` of one file"),
         Ratio("git remote: receive a fact", "receive one fact, beside `git pull`"),
+        Ratio("git remote"),
     ],
     "storage/databases.rs": [
         Ratio("storage: batched writes", "write, batches of 256"),
         Ratio("storage: one write", "single durable write"),
         Ratio("storage: 64 writers", "durable write, 64 threads"),
         Ratio("storage: `get`", "get, decoded"),
+        Ratio("storage"),
     ],
     "storage/stores.py": [
         Ratio("vector store: write all", "write all, s"),
         Ratio("vector store: read all", "read all vectors, s"),
         Ratio("vector store: search", "similar, ms"),
         Ratio("vector store: filtered search", "filtered by user, ms"),
+        Ratio("vector store"),
     ],
     "search/words.py": [
         Ratio("100,000 texts: a question", "a question, median, ms", "100,000"),
@@ -106,31 +131,40 @@ RATIOS = {
         Ratio("1,000,000 texts: three words", "three words, median, ms", "1,000,000"),
         Ratio("1,000,000 texts: index build", "index build, s", "1,000,000"),
         Ratio("1,000,000 texts: index size", "index size, MB", "1,000,000"),
+        Ratio("full-text search"),
     ],
     "search/vectors.py": [
         Ratio("vector search: exact", "exact", "spread"),
         Ratio("vector search: approximate allowed", "approximate allowed", "spread"),
         Ratio("vector search: 0.1% filter", "0.1% filter, applied first", "spread"),
+        Ratio("vector search"),
     ],
     "assistants/server.py": [
         Ratio("MCP: first response", "first response, ms", "10,000"),
         Ratio("MCP: a write", "a write, ms", "10,000"),
         Ratio("MCP: a search", "a search, ms", "10,000"),
+        Ratio("MCP"),
     ],
-    "assistants/memory.py": [Ratio("from texts to the first answer", "until the first answer, s")],
+    "assistants/memory.py": [
+        Ratio("from texts to the first answer", "until the first answer, s"),
+        Ratio("`Memory`"),
+    ],
     "engram/tenants.py": [
         Ratio("Engram's tenants: an update", "CPU time per update, µs", "run 400"),
         Ratio("Engram's tenants: bytes written", "written per update, KB", "run 400"),
         Ratio("Engram's tenants: disk space", "disk use, MB", "run 400"),
+        Ratio("Engram's tenants"),
     ],
     "engram/host.rs": [
         Ratio("Engram's host: a report and its listing", "report and listing, ms"),
         Ratio("Engram's host: a recall by text", "recall by text, ms"),
         Ratio("Engram's host: memory", "peak of memory, MB"),
-        Ratio(
-            "Engram's host: a deletion",
-            "`forget` of the 40 episodes of one run, and a listing, ms",
-        ),
+        Ratio("Engram's host: the first deletion", "first `forget` and listing, ms"),
+        Ratio("Engram's host: reopening", "reopening, s"),
+        Ratio("Engram's host", table="episodes"),
+        Ratio("deleting episodes: one", "one `forget` and a listing, ms"),
+        Ratio("deleting episodes: 40", "`forget` of the 40 episodes of one run, and a listing, ms"),
+        Ratio("deleting episodes", table="deleted"),
     ],
 }
 
@@ -192,32 +226,47 @@ def table_rows(output: list[str]) -> Iterator[tuple[str, str, dict[str, str]]]:
     header: list[str] = []
     for line in output:
         cells = [cell.strip() for cell in line.split("|")[1:-1]]
-        if header and cells:
-            yield header[0], cells[0], dict(zip(header[1:], cells[1:], strict=True))
-        else:
+        if not header or not cells:
             header = cells
+        elif not cells[0].startswith("---"):
+            yield header[0], cells[0], dict(zip(header[1:], cells[1:], strict=True))
+
+
+def compare(label: str, cells: dict[str, str]) -> Comparison | None:
+    """Compare the figures of a row. Return `None` if ours is missing, or if there is no ratio."""
+    costs = {name: float(c.split()[0].replace(",", "")) for name, c in cells.items() if c}
+    if label.endswith("per second"):
+        costs = {name: 1 / rate for name, rate in costs.items()}
+    ours, printed = costs.pop("consilience", None), costs.pop("ratio", None)
+    if ours is None:
+        return None
+
+    if not costs:
+        if label not in RESOLUTIONS:
+            return None
+        [peer] = cells.keys() - {"consilience", "ratio"}
+        return Comparison(ours / RESOLUTIONS[label], peer, label, is_lower_bound=True)
+
+    peer = min(costs, key=costs.__getitem__)
+    # The program's own ratio is more exact, because a peer's figure may be rounded to zero.
+    if printed is not None:
+        return Comparison(printed, peer, label)
+    return Comparison(ours / costs[peer], peer, label) if costs[peer] else None
 
 
 def summarize(ratio: Ratio, output: list[str]) -> str:
     """Return a row with the best peer, and our cost divided by that peer's."""
-    results = []
-    for title, label, cells in table_rows(output):
-        if label != ratio.row or not title.startswith(ratio.table):
-            continue
-        for column in ratio.ignored:
-            cells.pop(column, None)
-        costs = {name: float(c.split()[0].replace(",", "")) for name, c in cells.items() if c}
-        if label.endswith("per second"):
-            costs = {name: 1 / rate for name, rate in costs.items()}
-        ours = costs.pop(ratio.ours)
-        # Some sizes are measured without any peer.
-        if costs:
-            peer = min(costs, key=costs.__getitem__)
-            results.append((ours / costs[peer], peer))
-    if not results:
-        raise ValueError(f"the output has no row {ratio.row!r}")
-    worst, peer = max(results)
-    return f"| {ratio.workload} | {peer} | {worst:.2f} |"
+    comparisons = [
+        compare(label, cells)
+        for title, label, cells in table_rows(output)
+        if ratio.table in title and ratio.row in (label, None) and not NOT_A_COST.search(label)
+    ]
+    worst = max(filter(None, comparisons), default=None)
+    if worst is None:
+        raise ValueError(f"the output has no ratio for {ratio.workload!r}")
+
+    name = ratio.workload if ratio.row else f"**{ratio.workload}, worst:** {worst.label}"
+    return f"| {name} | {worst.peer} | {'> ' if worst.is_lower_bound else ''}{worst.ratio:.2f} |"
 
 
 def main() -> None:

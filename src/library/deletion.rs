@@ -2,7 +2,7 @@
 //!
 //! Six mechanisms delete data. Their promises differ, so none can replace another:
 //!
-//! - A **removal** deletes what its writer saw. It is an event (`model/entries.rs`).
+//! - A **removal** deletes what its writer saw. It is an event (`src/crdt/model/entries.rs`).
 //! - A **tombstone** keeps engines from restoring a pattern, and allows an undo. It is stored in
 //!   the tombstone space (`tombstone/verdict.rs`, `feed/reconcile.rs`, `writer/expiry.rs`).
 //! - **Erased, deleted and retired ids** are not written again. Sentinels hold their salted digests

@@ -1,6 +1,7 @@
 //! The dump format: the CRDT state of a space as JSON lines.
 //!
-//! Each line holds one JSON object. Equal replicas produce byte-identical dumps.
+//! Each line holds one JSON object. Equal replicas produce byte-identical dumps, apart from the
+//! version in the header, which can depend on the other spaces of the store.
 //!
 //! ```text
 //! {"dump":1,"space":…}

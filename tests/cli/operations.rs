@@ -277,7 +277,7 @@ fn alerts(runbook: &mut Runbook) {
     runbook.run_all(6, &mut first);
     ok(&store, &["get", "rain"]);
 
-    runbook.run_all(13, &mut first);
+    runbook.run_all(14, &mut first);
     let metrics = || get(first.node.as_ref().unwrap(), "/metrics").1;
     for name in inline_code(PAGE).filter(|code| code.starts_with("consilience_")) {
         until(name, || metrics().contains(&format!("\n{name}")));

@@ -452,7 +452,7 @@ pub enum Verb {
     /// A lost pattern can be restored only from a peer or a backup. A damaged key or settings file
     /// is kept: the command says what to do about it, and exits with code 1.
     Repair {
-        /// Treat lost patterns as removed instead of waiting for a peer to restore them
+        /// Treat lost data as removed instead of waiting for a peer to restore it
         #[arg(long)]
         accept_loss: bool,
     },

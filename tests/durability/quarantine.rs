@@ -333,7 +333,11 @@ fn cluster_after_a_lost_text() -> Vec<Node> {
     let mut nodes = cluster();
     let damaged = &mut nodes[DAMAGED];
     let file = damaged.seal();
-    let change = describe("kept", 1, text("unsent"));
+    let Change::Observe(mut observation) = describe("kept", 1, text("unsent")) else {
+        unreachable!();
+    };
+    observation.episodes = episodes(&["episode", "beside the text"]);
+    let change = Change::Observe(observation);
     damaged.replica.write(&change, 1).unwrap();
     damaged.seal();
 
@@ -356,6 +360,7 @@ fn accepting_a_lost_text_deletes_no_other_write_to_its_pattern() {
     for seed in seeds(20, 2_000) {
         let mut random = Random::new(seed);
         let mut nodes = cluster_after_a_lost_text();
+        let first = random.below(NODES);
         let mut pairs: Vec<_> = (0..NODES).permutations(2).collect();
         let mut sync_all = |nodes: &mut [Node]| {
             pairs.sort_by_cached_key(|_| random.number());
@@ -370,7 +375,7 @@ fn accepting_a_lost_text_deletes_no_other_write_to_its_pattern() {
         };
 
         sync_all(&mut nodes);
-        for node in (0..NODES).map(|step| (step + seed as usize) % NODES) {
+        for node in (first..NODES).chain(0..first) {
             nodes[node].replica.accept_loss().unwrap();
             sync_all(&mut nodes);
         }
@@ -378,7 +383,8 @@ fn accepting_a_lost_text_deletes_no_other_write_to_its_pattern() {
         for node in &mut nodes {
             node.restart(seed % 2 == 0, 20);
             let kept = node.replica.get(&pattern("kept")).unwrap().unwrap();
-            assert_eq!(kept.episodes, episodes(&["episode", "0", "1", "2"]));
+            let expected = episodes(&["episode", "beside the text", "0", "1", "2"]);
+            assert_eq!(kept.episodes, expected);
             assert_eq!(kept.text, None);
         }
     }

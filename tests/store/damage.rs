@@ -59,7 +59,9 @@ fn damage_is_reported_and_repaired() {
     assert_eq!(ids(&space).len(), 49);
 
     store.maintenance().accept_loss(space.name()).unwrap();
-    assert_eq!(space.get("rain-20").unwrap(), None);
+    let rest = space.get("rain-20").unwrap().unwrap();
+    assert_eq!(rest.embedding, None);
+    assert!(!rest.episodes.is_empty() && rest.confidence.is_some());
     assert!(store.maintenance().repair().unwrap().is_empty());
 }
 

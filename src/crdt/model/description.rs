@@ -122,6 +122,18 @@ impl Description {
         (only.parts() != DescriptionParts::NONE).then_some(only)
     }
 
+    /// Returns a copy without the content blobs that `is_present` rejects, or `None` if nothing
+    /// would remain.
+    pub(super) fn only_present(&self, is_present: impl Fn(&Digest) -> bool) -> Option<Self> {
+        let present = Self {
+            embedding: self.embedding.filter(&is_present),
+            text: self.text.filter(&is_present),
+            metadata: self.metadata.filter(&is_present),
+            ..self.clone()
+        };
+        (present.parts() != DescriptionParts::NONE).then_some(present)
+    }
+
     /// Returns the union of two descriptions, preferring `self` where both have a part.
     pub(super) fn union(self, other: &Self) -> Self {
         Self {

@@ -116,6 +116,17 @@ impl Entries {
         }
     }
 
+    /// Drops the references to the content blobs that `is_present` rejects, and keeps the rest of
+    /// each entry. Only for accepting a loss, because no event records the change.
+    pub fn drop_missing_contents(&mut self, is_present: impl Fn(&Digest) -> bool) {
+        self.0.retain(|_, entry| {
+            if let Some(description) = entry.description.take() {
+                entry.description = description.only_present(&is_present).map(Box::new);
+            }
+            !entry.is_empty()
+        });
+    }
+
     /// Splits the entries into those written by `actor` and the rest.
     pub fn split(self, actor: Actor) -> (Self, Self) {
         let (own, others) = self.0.into_iter().partition(|(dot, _)| dot.actor == actor);

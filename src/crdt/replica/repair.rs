@@ -127,23 +127,16 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
     }
 
-    /// Gives up on recovery: lost entries count as removed from now on. Entries written since the
-    /// loss are kept, and so are all others whose contents are there.
+    /// Gives up on recovery: lost entries and contents count as removed from now on. Everything
+    /// that can still be read is kept, because it may have replaced the writes of healthy replicas.
     pub fn accept_loss(&mut self) -> Result<()> {
         self.merge_all()?;
         for (key, lost) in self.lost.clone() {
             let mut state = None;
             if let Some(stored) = self.stored(&key)? {
                 let mut contents = self.readable_contents(&stored.pattern, &stored.contents)?;
-                let entries = stored.entries.iter();
-                let entries: Entries = entries
-                    .filter(|(_, entry)| {
-                        entry
-                            .contents()
-                            .all(|digest| contents.contains_key(&digest))
-                    })
-                    .map(|(dot, entry)| (dot.clone(), entry.clone()))
-                    .collect();
+                let mut entries = stored.entries;
+                entries.drop_missing_contents(|digest| contents.contains_key(digest));
                 state = Some(with_contents(stored.pattern, entries, &mut contents));
             }
             self.record(Record::Snapshot {

@@ -179,12 +179,12 @@ impl Maintenance<'_> {
         self.store.access().index_in_background()
     }
 
-    /// Accepts the loss of a space's damaged patterns, keeping anything written to them since the
-    /// damage.
+    /// Accepts the loss of a space's damaged data. Whatever can still be read is kept, such as the
+    /// episodes of a pattern that has lost its text.
     ///
-    /// Sync with every peer and folder first, and load any backup. Afterwards the lost patterns
-    /// count as removed, **also on the peers that still have them.** A pattern that such a peer has
-    /// removed can also come back there.
+    /// Sync with every peer and folder first, and load any backup. Afterwards the lost data counts
+    /// as removed, **also on the peers that still have it.** A pattern that such a peer has removed
+    /// can also come back there.
     pub fn accept_loss(&self, space: impl AsRef<str>) -> Result<()> {
         let space = SpaceName::new(space.as_ref())?;
         self.store.call(&Call::accept_loss(space))?;

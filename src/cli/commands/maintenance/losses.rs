@@ -13,7 +13,7 @@ use crate::options::Cli;
 use crate::stores::selected::command;
 use crate::ui::terminal::say;
 
-/// Marks the lost patterns as removed if the user accepts that, and fails otherwise.
+/// Marks the lost data as removed if the user accepts that, and fails otherwise.
 pub fn settle(store: &Store, damage: &Damage, accept_loss: bool, cli: &Cli) -> Result<()> {
     let spaces: BTreeSet<_> = damage.lost.iter().map(|(space, _)| space).collect();
 
@@ -39,14 +39,14 @@ pub fn settle(store: &Store, damage: &Damage, accept_loss: bool, cli: &Cli) -> R
 
     let hint = format!(
         "restore the lost patterns from a peer or a backup. If neither has them, run `{}`, \
-         which removes them on all nodes",
+         which removes the lost data on all nodes",
         command("repair --accept-loss", cli)
     );
     ensure(accept_loss, hint)?;
     for space in spaces {
         store.maintenance().accept_loss(space)?;
     }
-    say!("marked the lost patterns as removed");
+    say!("marked the lost data as removed");
     Ok(())
 }
 

@@ -9,6 +9,7 @@ mod node;
 use std::fmt;
 use std::fs;
 
+use itertools::Itertools;
 use stats_alloc::Region;
 
 use self::node::{Configuration, Node, Operation};
@@ -16,7 +17,7 @@ use crate::{ALLOCATOR, exclusive};
 
 const FEW: usize = 100;
 const MANY: usize = 10 * FEW;
-/// The minimum of this many runs leaves out periodic work, and the first use of a cache.
+/// The minimum or median of this many runs leaves out periodic work, and the first use of a cache.
 const RUNS: usize = 5;
 /// The most nodes of one size that are measured in a configuration.
 const NODES_MAX: usize = 4;
@@ -50,6 +51,23 @@ impl Cost {
             allocations: self.allocations.min(other.allocations),
             allocated_bytes: self.allocated_bytes.min(other.allocated_bytes),
             io_bytes: self.io_bytes.min(other.io_bytes),
+        }
+    }
+
+    fn minimum(costs: &[Self]) -> Self {
+        costs.iter().copied().reduce(Self::min).unwrap()
+    }
+
+    /// The lower median of each part.
+    fn median(costs: &[Self]) -> Self {
+        let [allocations, allocated_bytes, io_bytes] = [0, 1, 2].map(|part| {
+            let values = costs.iter().map(|cost| cost.parts()[part]);
+            values.sorted().nth((costs.len() - 1) / 2).unwrap()
+        });
+        Self {
+            allocations,
+            allocated_bytes,
+            io_bytes,
         }
     }
 
@@ -113,7 +131,7 @@ fn bound(configuration: Configuration, operation: Operation) -> Growth {
     }
 }
 
-fn measure(configuration: Configuration, tenants: usize) -> Costs {
+fn measure(configuration: Configuration, tenants: usize, summarize: fn(&[Cost]) -> Cost) -> Costs {
     let mut node = Node::new(configuration, tenants);
     Operation::ALL.map(|operation| {
         let runs = match operation {
@@ -122,7 +140,7 @@ fn measure(configuration: Configuration, tenants: usize) -> Costs {
             _ => RUNS,
         };
         let costs = (0..runs).map(|run| Cost::of(|| node.run(operation, run)));
-        costs.reduce(Cost::min).unwrap()
+        summarize(&costs.collect_vec())
     })
 }
 
@@ -145,10 +163,16 @@ fn rows_over_bound(configuration: Configuration, [few, many]: [Costs; 2]) -> Vec
     failures
 }
 
-/// Network timers can add their work to every run of an operation. They never take any away, so
-/// further nodes are measured until the minimum of all is within the bounds.
+/// Network timers can add their work to every run of an operation, so further nodes are measured
+/// until the minimum of all is within the bounds. A single run can also need one pull fewer than
+/// usual, so the baseline is a median.
 fn check(configuration: Configuration) -> Vec<String> {
-    let measure_both = || [FEW, MANY].map(|tenants| measure(configuration, tenants));
+    let measure_both = || {
+        [
+            measure(configuration, FEW, Cost::median),
+            measure(configuration, MANY, Cost::minimum),
+        ]
+    };
     let mut lowest = measure_both();
     for _ in 1..NODES_MAX {
         if rows_over_bound(configuration, lowest).is_empty() {

@@ -10,8 +10,8 @@
 //! digest restores it. If it changes while lost, it gets a random digest, and only a peer that has
 //! all of its events can restore it.
 //!
-//! Damage is detected when a record is read. While the index is intact, only a repair or a
-//! compaction marks patterns as lost, and a pull asks for a pattern only once it is marked.
+//! Damage is detected when a record is read. While the index is intact, a repair, a compaction or a
+//! merge marks patterns as lost, and a pull asks for a pattern only once it is marked.
 //!
 //! If the log is damaged and the index is gone, any pattern may be incomplete:
 //! `repair/damaged_log.rs` describes that case.

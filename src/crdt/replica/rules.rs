@@ -3,8 +3,7 @@
 
 use std::cell::Cell;
 
-/// A rule that replication depends on. For each there is a history in `tests/replication`,
-/// `tests/durability/blocks.rs` or `tests/simulation/erasures.rs` that fails without it.
+/// A rule that replication depends on. For each, a history in `tests` fails without it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
     /// An event is applied only directly after the previous one of its actor.

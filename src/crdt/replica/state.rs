@@ -261,7 +261,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         &self.versions
     }
 
-    /// Patterns whose entries could not be read, and that no peer has restored yet.
+    /// Patterns that could not be read in full, and that no peer has restored yet.
     pub fn lost(&self) -> &BTreeMap<Key, Lost> {
         &self.lost
     }

@@ -244,7 +244,7 @@ pub enum Theirs {
     Fetched(Position),
 }
 
-/// A pattern whose stored entries could not be read. Lost is not removed: the tree keeps its
+/// A pattern whose contents or entries could not be read. Lost is not removed: the tree keeps its
 /// digest, and a peer can restore it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Lost {

@@ -183,8 +183,8 @@ impl Maintenance<'_> {
     /// episodes of a pattern that has lost its text.
     ///
     /// Sync with every peer and folder first, and load any backup. Afterwards the lost data counts
-    /// as removed, **also on the peers that still have it.** A pattern that such a peer has removed
-    /// can also come back there.
+    /// as removed, and **a peer that still has it can lose it too.** A pattern that such a peer has
+    /// removed can also come back there.
     pub fn accept_loss(&self, space: impl AsRef<str>) -> Result<()> {
         let space = SpaceName::new(space.as_ref())?;
         self.store.call(&Call::accept_loss(space))?;

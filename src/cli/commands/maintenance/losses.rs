@@ -39,14 +39,14 @@ pub fn settle(store: &Store, damage: &Damage, accept_loss: bool, cli: &Cli) -> R
 
     let hint = format!(
         "restore the lost patterns from a peer or a backup. If neither has them, run `{}`, \
-         which removes the lost data on all nodes",
+         which can remove the lost data on all nodes",
         command("repair --accept-loss", cli)
     );
     ensure(accept_loss, hint)?;
     for space in spaces {
         store.maintenance().accept_loss(space)?;
     }
-    say!("marked the lost data as removed");
+    say!("marked the lost data as removed. A pattern keeps whatever could still be read");
     Ok(())
 }
 

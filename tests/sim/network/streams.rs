@@ -102,6 +102,8 @@ pub struct Link {
     opened: Option<Duration>,
     /// The id of the only timer that counts. It ends the backoff, or else fails the stream.
     timer: Option<u64>,
+    /// The id of the timer that the last abort of a pull has set. No frame postpones it.
+    abort_timer: Option<u64>,
     failures: u32,
     pub offers: Option<OfferSender>,
     /// The stream carries nothing before this time.
@@ -266,7 +268,10 @@ impl Simulation {
             }
             Frame::Changed(changed) if is_outbound => self.end_poll(node, peer, changed),
             Frame::Events(space, delta) if is_outbound => {
-                self.set_link_timer(node, peer, PULL_TIMEOUT);
+                let link = self.link(node, peer);
+                if link.timer.is_none() || link.timer != link.abort_timer {
+                    self.set_link_timer(node, peer, PULL_TIMEOUT);
+                }
                 let mut arrivals = Arrivals::default();
                 arrivals.pull_events =
                     delta.new_events(&self.machines[node].store.versions(&space));
@@ -376,8 +381,10 @@ impl Simulation {
 
     pub(super) fn abort_pull(&mut self, node: usize, peer: PeerId) {
         self.totals.count("pulls preempted");
-        self.link(node, peer).failures = 0;
         self.set_link_timer(node, peer, Duration::ZERO);
+        let link = self.link(node, peer);
+        link.failures = 0;
+        link.abort_timer = link.timer;
     }
 
     /// Applies the answers to a batch, on the writer thread.

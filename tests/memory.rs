@@ -106,6 +106,8 @@ fn send_entries(count: usize) -> bool {
     client.pull(&replica).unwrap();
     let catch_up = Response::CompareTrees { is_damaged: false };
     client.receive(&mut replica, catch_up).unwrap();
+    let no_damage_flag = Response::Unmatched(Vec::new());
+    client.receive(&mut replica, no_damage_flag).unwrap();
 
     let mut random = Random::new(1);
     for sent in (0..count).step_by(4_096) {

@@ -444,10 +444,16 @@ impl Cluster {
             self.pull_everywhere();
             self.pull_everywhere();
         }
-        for node in &self.nodes {
-            let maintenance = node.store().maintenance();
-            for (space, _) in maintenance.repair().unwrap().lost {
+        for node in 0..NODES {
+            let maintenance = self.nodes[node].store().maintenance();
+            let lost = maintenance.repair().unwrap().lost;
+            for (space, _) in &lost {
                 maintenance.accept_loss(space).unwrap();
+            }
+            for (space, id) in lost {
+                if let Some(id) = id.filter(|_| space.is_local()) {
+                    self.lose_meaning(&id);
+                }
             }
         }
         self.has_damage = false;

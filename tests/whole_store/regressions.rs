@@ -569,3 +569,34 @@ fn a_text_that_one_node_has_lost_takes_no_write_of_a_peer_with_it() {
         ],
     );
 }
+
+#[test]
+fn a_belief_returns_after_its_tombstone_has_lost_the_embedding_to_damage() {
+    run(
+        424_763_989,
+        &[
+            (1, 0, Learn(0)),
+            (1, 0, RemoveBelief(0)),
+            (0, 0, Pull(1)),
+            (1, 1, LoseStore),
+            (0, 0, LoseLogFile(5)),
+        ],
+    );
+}
+
+#[test]
+fn a_belief_returns_after_its_tombstone_has_lost_the_embedding_to_an_erasure() {
+    run(
+        47,
+        &[
+            (1, 0, FillDisk(1)),
+            (1, 0, FillDisk(1369)),
+            (1, 0, Learn(1)),
+            (1, 0, RemoveBelief(1)),
+            (1, 0, Learn(1)),
+            (0, 0, Pull(1)),
+            (1, 0, Retain(2)),
+            (0, 0, EraseTenant),
+        ],
+    );
+}

@@ -25,7 +25,7 @@ pub struct Removal {
     /// The index of each episode that the removed patterns cited, and that counts as evidence.
     cited: Vec<usize>,
     is_forever: bool,
-    /// Whether one of the patterns had an embedding.
+    /// Whether one of the patterns had an embedding, which no erasure or loss has taken since.
     has_meaning: bool,
     /// The tombstone events that the node had afterwards, unless it crashed.
     tombstones: Option<Versions>,
@@ -277,6 +277,13 @@ impl Cluster {
         removals.all(|removal| removal.has_meaning)
     }
 
+    /// Records that the tombstone of a pattern may have lost its embedding for good.
+    pub(super) fn lose_meaning(&mut self, id: &PatternId) {
+        for removal in self.removals.values_mut().flatten() {
+            removal.has_meaning &= !removal.patterns.contains(id);
+        }
+    }
+
     pub(super) fn erase_belief(&mut self, node: usize, tenant: usize, topic: usize) -> Result {
         let (patterns, mut cited) = self.patterns_of(node, tenant, topic)?;
         let mut ids: Vec<_> = patterns.into_iter().map(|pattern| pattern.id).collect();
@@ -297,6 +304,14 @@ impl Cluster {
     /// An erasure also deletes the tombstones, even the embedding on which a concurrent removal
     /// relies, and does not cover concurrent writes. Call [`Cluster::end_revival`] after it.
     pub(super) fn waive_for_erasure(&mut self, tenant: usize, topic: usize) {
+        for removal in self
+            .removals
+            .get_mut(&(tenant, topic))
+            .into_iter()
+            .flatten()
+        {
+            removal.has_meaning = false;
+        }
         let earlier = self.oracle.episodes_of(tenant, Some(Subject::Topic(topic)));
         self.oracle.waive(&[Kept, Removed], &earlier);
         self.begin_revival(tenant, topic);

@@ -1,16 +1,14 @@
 //! Async calls and streams, on a runtime with one thread.
 
 use std::collections::BTreeSet;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::task::{Context, Waker};
 use std::time::Duration;
 
 use consilience::platform::environment::{self, Environment};
 use consilience::{Change, ErrorKind, Observation, Space, Store, WatchStream, unblock};
-use futures_core::{FusedStream, Stream};
+use futures_core::FusedStream;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
@@ -294,6 +292,11 @@ fn threads(prefix: &str) -> usize {
 /// Follows `space` with `count` streams, calls `while_idle`, and lets `writer` wake them all.
 #[cfg(target_os = "linux")]
 async fn wake_streams(space: &Space, writer: &Space, count: usize, while_idle: impl FnOnce()) {
+    use std::pin::Pin;
+    use std::task::{Context, Waker};
+
+    use futures_core::Stream;
+
     let mut streams: Vec<_> = (0..count).map(|_| from_now(space)).collect();
     for _ in 0..2 {
         for stream in &mut streams {

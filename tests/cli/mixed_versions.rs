@@ -22,17 +22,32 @@ use serde_json::Value;
 use crate::sync::cluster::contains;
 use crate::{SERVE, Served, command_of, json, location_of, signal, until};
 
+/// The commits of the earlier versions.
+const OLDER: &str = "8c3b829a";
+const NEWER: &str = "b2a891f0";
+
 /// A store, and the version of the command that uses it.
 struct Node {
     program: PathBuf,
     store: PathBuf,
 }
 
+fn earlier_program() -> PathBuf {
+    location_of("an earlier command", "CONSILIENCE_EARLIER_VERSION").into()
+}
+
+/// `.ci/full` keeps each command in a directory that is named after its commit.
+fn earlier_commit() -> &'static str {
+    let program = earlier_program();
+    let mut commits = [OLDER, NEWER].into_iter();
+    let commit = commits.find(|commit| program.parent().unwrap().ends_with(commit));
+    commit.expect("the directory of the earlier command names its commit")
+}
+
 /// This version and the earlier one, with the same store.
 fn both_versions(store: &Path) -> [Node; 2] {
     let current = PathBuf::from(env!("CARGO_BIN_EXE_consilience"));
-    let earlier = location_of("an earlier command", "CONSILIENCE_EARLIER_VERSION").into();
-    [current, earlier].map(|program| Node {
+    [current, earlier_program()].map(|program| Node {
         program,
         store: store.into(),
     })

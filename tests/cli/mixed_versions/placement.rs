@@ -8,14 +8,22 @@ use std::time::Duration;
 
 use consilience::{Observation, Store};
 
-use super::{Done, Node, both_versions};
+use super::{Done, Node, OLDER, both_versions, earlier_commit};
 use crate::sync::cluster::contains;
 use crate::{SERVE, Served, until};
 
 const NODES: usize = 4;
-/// With three replicas of each, a node has more tenants than an announcement can list.
-const TENANTS: usize = 2_800;
 const REPLICAS: usize = 3;
+
+/// With three replicas of each, a node has more tenants than an announcement can list. The older
+/// version replicates only 1,024 spaces, so it gets nearly that many.
+fn tenants() -> usize {
+    if earlier_commit() == OLDER {
+        1_300
+    } else {
+        2_800
+    }
+}
 
 fn name(tenant: usize) -> String {
     format!("tenant-{tenant}")
@@ -34,7 +42,7 @@ fn first_replicas(tenant: usize) -> BTreeSet<usize> {
 
 /// Serves a store with its first placement, which `placement add` and `drop` override.
 fn serve(node: &Node, number: usize) -> Served {
-    let placed = (0..TENANTS).filter(|tenant| first_replicas(*tenant).contains(&number));
+    let placed = (0..tenants()).filter(|tenant| first_replicas(*tenant).contains(&number));
     let mut command = node.command(&SERVE.join(" "));
     command.args(placed.map(|tenant| format!("--replicate={}", name(tenant))));
     let log = File::create(node.store.with_extension("log")).unwrap();
@@ -60,7 +68,7 @@ fn write(store: &Store, tenant: usize, pattern: &str) {
 /// Writes to tenants of `node` that stay in place, until `is_done` is set. Returns those tenants.
 fn write_steadily(store: &Store, node: usize, pattern: &str, is_done: &AtomicBool) -> Vec<usize> {
     let mut written = Vec::new();
-    for tenant in (100 + node..TENANTS).step_by(NODES).cycle() {
+    for tenant in (100 + node..tenants()).step_by(NODES).cycle() {
         if is_done.load(Ordering::Relaxed) {
             break;
         }
@@ -99,7 +107,7 @@ fn a_rolling_upgrade_and_downgrade_loses_revives_and_misplaces_nothing() {
 
     let mut expected = Vec::new();
     let stores = nodes.map(|node| Store::open(&node.store).unwrap());
-    for tenant in 0..TENANTS {
+    for tenant in 0..tenants() {
         write(&stores[tenant % NODES], tenant, "first");
         expected.push(Expected {
             replicas: first_replicas(tenant),

@@ -5,11 +5,9 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::{Node, both_versions};
+use super::{NEWER, Node, OLDER, both_versions, earlier_commit};
 
 const GUID: &str = "{3F2504E0-4F89-11D3-9A0C-0305E82C3301}";
-const OLDER: &str = "8c3b829a";
-const NEWER: &str = "b2a891f0";
 
 /// The versions that load a table differently, and why this one does not follow them.
 type Difference = (&'static [&'static str], &'static str);
@@ -130,16 +128,14 @@ fn load(node: &Node, table: &str) -> Option<Vec<Value>> {
 fn tables_load_as_in_the_earlier_version_except_for_the_listed_reasons() {
     let folder = tempfile::tempdir().unwrap();
     let [current, earlier] = &both_versions(&folder.path().join("store"));
-    // `.ci/full` keeps each command in a directory that is named after its commit.
-    let version = earlier.program.parent().unwrap().file_name().unwrap();
-    assert!(version == OLDER || version == NEWER);
+    let version = earlier_commit();
 
     for (table, (versions, reason)) in corpus() {
         let now = load(current, &table).unwrap_or_else(|| panic!("refused: {table}"));
         let Some(before) = load(earlier, &table) else {
             continue;
         };
-        let is_listed = versions.iter().any(|listed| version == *listed);
+        let is_listed = versions.contains(&version);
         assert_eq!(
             now != before,
             is_listed,

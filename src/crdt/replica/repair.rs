@@ -6,9 +6,9 @@
 //! write that has those contents restores the pattern.
 //!
 //! A pattern can also **lack entries,** if an earlier version has marked it so, or a peer's state
-//! was too large to fetch. It keeps its digest in the Merkle tree, so any peer's state with the same
-//! digest restores it. If it changes while lost, it gets a random digest, and only a peer that has
-//! all of its events can restore it.
+//! was too large to fetch. It keeps its digest in the Merkle tree, so any peer's state with the
+//! same digest restores it. If it changes while lost, it gets a random digest, and only a peer that
+//! has all of its events can restore it.
 //!
 //! Damage is detected when a record is read. While the index is intact, a repair, a compaction or a
 //! merge marks patterns as lost, and a pull asks for a pattern only once it is marked.

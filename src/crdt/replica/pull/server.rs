@@ -491,7 +491,7 @@ impl Server {
         } else {
             Places::default()
         };
-        // The client may have the others. If not, its pattern lacks them too.
+        // The client may have the others. If not, they are missing there too.
         let contents = replica.readable_contents(&pattern, &places)?;
 
         let mut state = State {

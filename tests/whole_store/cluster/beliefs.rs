@@ -25,7 +25,7 @@ pub struct Removal {
     /// The index of each episode that the removed patterns cited, and that counts as evidence.
     cited: Vec<usize>,
     is_forever: bool,
-    /// Whether one of the patterns had an embedding, which no erasure or loss has taken since.
+    /// Whether one of the patterns had an embedding, which has not been lost since.
     has_meaning: bool,
     /// The tombstone events that the node had afterwards, unless it crashed.
     tombstones: Option<Versions>,
@@ -304,14 +304,6 @@ impl Cluster {
     /// An erasure also deletes the tombstones, even the embedding on which a concurrent removal
     /// relies, and does not cover concurrent writes. Call [`Cluster::end_revival`] after it.
     pub(super) fn waive_for_erasure(&mut self, tenant: usize, topic: usize) {
-        for removal in self
-            .removals
-            .get_mut(&(tenant, topic))
-            .into_iter()
-            .flatten()
-        {
-            removal.has_meaning = false;
-        }
         let earlier = self.oracle.episodes_of(tenant, Some(Subject::Topic(topic)));
         self.oracle.waive(&[Kept, Removed], &earlier);
         self.begin_revival(tenant, topic);

@@ -15,6 +15,7 @@
 //! a key is enough to resume the rewrite.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::ops::Range;
 
 use super::clones::foreign;
@@ -254,8 +255,10 @@ impl<S: Storage + ?Sized> Replica<S> {
                 contents: contents.into_values().collect(),
             });
         } else if lost.is_none() && self.digest(&key)?.is_some() {
-            // The index has lost the row. This read fails, so that the storage rebuilds its index.
+            // A snapshot would remove the pattern. This read fails on the missing row, which makes
+            // the storage rebuild its index.
             self.storage.digest(&key)?;
+            return Err(io::Error::other("the index has lost the row of a pattern").into());
         }
         self.record(Record::Snapshot { key, state, lost }).map(drop)
     }

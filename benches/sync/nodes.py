@@ -36,7 +36,7 @@ TIMEOUT_SECONDS = 120
 
 def cpu_seconds(process: Process) -> float:
     """Return the CPU time of a process. The 10 ms steps of /proc are too coarse for idle nodes."""
-    # This is how Linux encodes the result of `clock_getcpuclockid`, which Python lacks.
+    # This is how Linux encodes the result of `clock_getcpuclockid`, which is missing in Python.
     return time.clock_gettime(~process.pid << 3 | 2)
 
 

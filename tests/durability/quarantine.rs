@@ -409,7 +409,7 @@ fn any_peer_with_the_text_ends_an_inherited_loss_also_if_the_pattern_has_changed
     pull(&mut nodes, REMOVER, DAMAGED);
     assert_eq!(nodes[REMOVER].replica.lost().len(), 1);
 
-    // This peer lacks an event of the others, but has the text.
+    // This peer is missing an event of the others, but has the text.
     pull(&mut nodes, REMOVER, AWAY);
     let kept = nodes[REMOVER].replica.get(&pattern("kept")).unwrap();
     assert_eq!(kept.unwrap().text.unwrap().as_str(), "old");

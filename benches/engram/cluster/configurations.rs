@@ -1,4 +1,5 @@
-//! The cost of one tenant's work with placement, a remote, erasures, a replaced node or a slow link.
+//! The cost of one tenant's work with placement, a remote, erasures, a replaced node or a slow
+//! link.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -352,7 +352,8 @@ fn damaged_drop_records_do_not_mix_two_replicas_of_a_space() {
 
 #[test]
 fn a_drop_that_has_left_the_log_is_remembered_for_erasures_after_a_kill() {
-    let (files, index) = (TemporaryFiles::default(), MemoryIndex::default());
+    let files = TemporaryFiles::default();
+    let index = MemoryIndex::default();
     let writer = support::writer(files.clone(), index.clone());
     writer.create_space(&name("s")).unwrap();
     cite(&writer, "s", "a").unwrap();

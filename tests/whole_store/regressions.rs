@@ -583,3 +583,20 @@ fn a_belief_returns_after_its_tombstone_has_lost_the_embedding_to_damage() {
         ],
     );
 }
+
+#[test]
+fn a_deletion_during_the_erasure_of_a_tenant_leaves_no_active_tombstone() {
+    run(
+        47,
+        &[
+            (1, 0, FillDisk(1)),
+            (1, 0, FillDisk(1369)),
+            (1, 0, Learn(1)),
+            (1, 0, RemoveBelief(1)),
+            (1, 0, Learn(1)),
+            (0, 0, Pull(1)),
+            (1, 0, Retain(2)),
+            (0, 0, EraseTenant),
+        ],
+    );
+}

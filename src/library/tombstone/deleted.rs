@@ -87,10 +87,22 @@ pub struct Retraction {
 }
 
 impl Retraction {
+    /// Returns the episodes and markers that [`Retraction::plans`] looks for in the entries.
+    pub fn sought(&self) -> BTreeSet<EpisodeId> {
+        let mut sought = self.episodes.clone();
+        if !self.placeholders.is_empty() {
+            sought.extend(Marker::Tracked.to_episode());
+        }
+        sought
+    }
+
     /// Plans the events that apply the retraction to the pattern `id`, which has these `entries`.
     ///
     /// The placeholders come first, so that no node sees less old evidence in between. They are not
     /// subject to the episode limit, because a full tombstone must keep its verdict.
+    ///
+    /// Placeholders survive a concurrent erasure of the tombstone. On their own, they would look
+    /// like a removal by an early version, so each event repeats the marker that rules this out.
     pub fn plans(&self, id: &PatternId, entries: &Entries) -> Vec<Planned> {
         let removal = Planned::retract(id, entries, &self.episodes, &self.texts);
         if removal.removes.is_empty() {
@@ -98,9 +110,14 @@ impl Retraction {
         }
 
         let mut plans = Vec::new();
-        for chunk in &self.placeholders.iter().chunks(UPDATE_SIZE) {
+        let tracked = to_episodes([Marker::Tracked]).find(|marker| {
+            entries
+                .iter()
+                .any(|(_, entry)| entry.episodes.contains(marker))
+        });
+        for chunk in &self.placeholders.iter().chunks(UPDATE_SIZE - 1) {
             let mut plan = Planned::default();
-            plan.writes.episodes = chunk.cloned().collect();
+            plan.writes.episodes = chunk.chain(&tracked).cloned().collect();
             plans.push(plan);
         }
         plans.push(removal);

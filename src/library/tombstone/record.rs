@@ -144,7 +144,8 @@ impl Tombstone {
             }
         }
 
-        tombstone.is_removed |= !tombstone.removed.is_empty();
+        // `Tracked` without `Removed` is what a concurrent deletion leaves of an erased tombstone.
+        tombstone.is_removed |= !tombstone.removed.is_empty() && !tombstone.is_tracked;
         let outdated = tombstone.reported_before(tombstone.own_round, tombstone.reported.iter());
         let outdated: Vec<_> = outdated.cloned().collect();
         tombstone.removed.extend(outdated);

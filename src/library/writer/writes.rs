@@ -323,7 +323,7 @@ impl Writer {
     pub fn retract(&self, space: SpaceName, all: Vec<(PatternId, Retraction)>) -> Result<()> {
         self.wait(OWN_COMMIT, move |writer| {
             let retract = |replica: &mut SpaceReplica, (id, found): (PatternId, Retraction)| {
-                let entries = replica.entries_with(&id, &found.episodes)?;
+                let entries = replica.entries_with(&id, &found.sought())?;
                 let mut events = Vec::new();
                 for plan in found.plans(&id, &entries) {
                     events.extend(replica.write_plan(&id, plan, false)?);

@@ -10,7 +10,7 @@ use consilience_crdt::replica::{
     Storage, without,
 };
 
-use crate::support::{Link, ask, copy, pattern, replica};
+use crate::support::{Link, ask, copy, describe, pattern, replica, text};
 
 const BELIEFS: usize = 8;
 
@@ -152,7 +152,9 @@ fn only_the_belief_with_a_missed_retraction_is_sent_in_full_and_only_once() {
 #[test]
 fn a_client_with_a_lost_pattern_asks_for_whole_states() {
     let [mut client, mut server] = pair(10, 10);
-    client.lose(client.key(&pattern("0"))).unwrap();
+    server.write(&describe("0", 1, text("lost")), 1).unwrap();
+    client.pull_from(&mut server).unwrap();
+    client.lose_contents(client.key(&pattern("0"))).unwrap();
     add_and_compact(&mut server);
     catch_up(Protocol::V8, [&mut client, &mut server], |request, _, _| {
         let may_abridge = matches!(

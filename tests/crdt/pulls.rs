@@ -1,11 +1,14 @@
 //! Edge cases of the sync protocol: concurrent writes, interrupted catch-ups, forks and backups.
 
+use consilience_crdt::model::codec::encode;
 use consilience_crdt::model::{Change, Content, Dot, Embedding, Hash4, ReplicaId};
 use consilience_crdt::replica::{
     Client, Memory, Next, Outcome, Replica, Request, Response, Server, State, Storage,
 };
 
-use crate::support::{ask, copy, episodes, observe, pattern, replica, resume};
+use crate::support::{
+    Link, ask, copy, describe, episodes, observe, pattern, replica, resume, text,
+};
 
 fn with_patterns(id: u64, count: u64) -> Replica<Memory> {
     let mut replica = replica(id);
@@ -357,4 +360,28 @@ fn a_resumed_rewrite_keeps_what_a_fetched_state_shares_with_a_removed_pattern() 
         !record.contents().is_empty()
     };
     assert!((cut..local.storage().log_end()).any(has_embedding));
+}
+
+#[test]
+fn a_pattern_above_the_size_limit_stops_a_catch_up_but_not_a_load() {
+    // Concurrent texts of 64 KiB make a state of 53 MiB.
+    let mut peer = with_patterns(1, 3);
+    for id in 10..860 {
+        let long = text(&format!("{id:<65535}"));
+        let events = replica(id).write(&describe("large", 1, long), 1).unwrap();
+        peer.apply_all(&encode(&events[0])).unwrap();
+    }
+    peer.truncate(u64::MAX).unwrap();
+
+    let mut new = replica(2);
+    let mut link = Link::default();
+    assert_eq!(link.pull(&mut new, &mut peer).0, Outcome::TooLarge);
+    assert_eq!(link.client.oversized_pattern(), Some(&pattern("large")));
+    assert!(new.versions().is_empty() && new.lost().is_empty());
+
+    new.pull_from(&mut peer).unwrap();
+    assert!(new.lost().is_empty());
+    assert_eq!(new.root().unwrap(), peer.root().unwrap());
+    let (outcome, _) = link.pull(&mut new, &mut peer);
+    assert_eq!(outcome, Outcome::UpToDate { has_all: true });
 }

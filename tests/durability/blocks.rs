@@ -481,6 +481,8 @@ fn a_merge_that_restores_a_lost_pattern_survives_a_power_cut_after_every_row() -
     node.replica.lose(peer.key(&id))?;
     node.replica.rewrite_log()?;
 
+    // The first pull sets the damage flag.
+    node.replica.pull_from(&mut peer)?;
     node.replica.pull_from(&mut peer)?;
     node.commit();
     for kept in 0..=node.index.unsynced().len() {

@@ -8,7 +8,8 @@ use consilience::storage::{
 };
 use consilience_crdt::model::{Change, ReplicaId, SpaceName};
 use consilience_crdt::replica::{
-    Client, Erased, ErasedPatterns, Next, Outcome, Protocol, Replica, Response, Server, Storage,
+    Client, DAMAGED_LOG, Erased, ErasedPatterns, Next, Outcome, Protocol, Replica, Response,
+    Server, Storage,
 };
 use consilience_sim::Random;
 use itertools::Itertools;
@@ -84,7 +85,10 @@ impl Node {
 
 fn pull(nodes: &mut [Node], to: usize, from: usize) -> Outcome {
     let [to, from] = nodes.get_disjoint_mut([to, from]).unwrap();
-    to.replica.pull_from(&mut from.replica).unwrap()
+    match to.replica.pull_from(&mut from.replica).unwrap() {
+        Outcome::Busy => to.replica.pull_from(&mut from.replica).unwrap(),
+        outcome => outcome,
+    }
 }
 
 /// Like [`pull`], but calls `before` with the client before it receives each response, and leaves
@@ -413,4 +417,117 @@ fn any_peer_with_the_text_ends_an_inherited_loss_also_if_the_pattern_has_changed
     pull(&mut nodes, REMOVER, AWAY);
     let kept = nodes[REMOVER].replica.get(&pattern("kept")).unwrap();
     assert_eq!(kept.unwrap().text.unwrap().as_str(), "old");
+}
+
+/// Marks the entries of `kept` as lost in the node's log, as earlier versions do.
+fn lose_entries(node: &mut Node) {
+    let key = node.replica.key(&pattern("kept"));
+    node.replica.lose(key).unwrap();
+    node.replica.rewrite_log().unwrap();
+}
+
+#[test]
+fn nobody_merges_a_replica_that_withholds_entries() {
+    let mut nodes = cluster();
+    let change = Change::CiteMissing(pattern("kept"), episodes(&["unsent"]));
+    nodes[DAMAGED].replica.write(&change, 1).unwrap();
+    lose_entries(&mut nodes[DAMAGED]);
+    nodes[REMOVER].lose_a_write();
+
+    for node in [AWAY, REMOVER] {
+        let before = nodes[node].replica.versions().clone();
+        assert_eq!(pull(&mut nodes, node, DAMAGED), Outcome::PeerQuarantined);
+        assert!(nodes[node].has("kept"));
+        assert_eq!(*nodes[node].replica.versions(), before);
+    }
+    assert!(nodes[AWAY].replica.lost().is_empty());
+}
+
+#[test]
+fn accepting_lost_entries_deletes_no_write_that_a_peer_has() {
+    for seed in seeds(20, 2_000) {
+        let mut random = Random::new(seed);
+        let mut nodes = cluster();
+        let cite = |node: &mut Node, episode: &str| {
+            let change = Change::CiteMissing(pattern("kept"), episodes(&[episode]));
+            node.replica.write(&change, 1).unwrap();
+        };
+        cite(&mut nodes[DAMAGED], "lost for good");
+        for node in &mut nodes[..=random.below(2)] {
+            lose_entries(node);
+        }
+        for (number, node) in nodes.iter_mut().enumerate() {
+            cite(node, &number.to_string());
+        }
+
+        let first = random.below(NODES);
+        let mut pairs: Vec<_> = (0..NODES).permutations(2).collect();
+        let mut sync_all = |nodes: &mut [Node]| {
+            pairs.sort_by_cached_key(|_| random.number());
+            for pair in &pairs {
+                for node in pair {
+                    nodes[*node].cite(&random.number().to_string());
+                    if random.percent(70) {
+                        nodes[*node].replica.rewrite_log().unwrap();
+                    }
+                }
+                pull(nodes, pair[0], pair[1]);
+                nodes[pair[0]].restart(random.percent(50), random.number());
+            }
+        };
+
+        // A peer that has withheld its entries is heard only in the second round.
+        sync_all(&mut nodes);
+        sync_all(&mut nodes);
+        assert!(nodes[AWAY].replica.lost().is_empty());
+        for node in (first..NODES).chain(0..first) {
+            nodes[node].replica.accept_loss().unwrap();
+            sync_all(&mut nodes);
+        }
+
+        for node in &nodes {
+            let kept = node.replica.get(&pattern("kept")).unwrap().unwrap();
+            assert_eq!(kept.episodes, episodes(&["episode", "0", "1", "2"]));
+        }
+    }
+}
+
+#[test]
+fn a_stale_peer_does_not_end_the_doubt_that_replaces_lost_entries() {
+    let mut nodes = cluster();
+    lose_entries(&mut nodes[DAMAGED]);
+    nodes[DAMAGED].remove("removed");
+    nodes[REMOVER].remove("removed");
+    nodes[DAMAGED].replica.rewrite_log().unwrap();
+    let change = Change::CiteMissing(pattern("kept"), episodes(&["later"]));
+    nodes[AWAY].replica.write(&change, 1).unwrap();
+
+    pull(&mut nodes, DAMAGED, AWAY);
+    assert!(nodes[DAMAGED].replica.has_damaged_log() && nodes[DAMAGED].has("kept"));
+    pull(&mut nodes, DAMAGED, REMOVER);
+    assert!(!nodes[DAMAGED].has("removed"));
+}
+
+#[test]
+fn peers_that_cover_the_doubt_only_together_both_narrow_it() {
+    let mut nodes = cluster();
+    for (peer, id) in [(REMOVER, "one"), (AWAY, "other")] {
+        nodes[peer].cite(id);
+        pull(&mut nodes, DAMAGED, peer);
+    }
+    let damaged = &mut nodes[DAMAGED];
+    damaged.seal();
+    damaged.cite("later");
+    let first = *damaged.files.list().unwrap().keys().next().unwrap();
+    damaged.files.delete(first).unwrap();
+    damaged.restart(false, 10);
+
+    for peer in [REMOVER, AWAY] {
+        pull(&mut nodes, DAMAGED, peer);
+        let flag = &nodes[DAMAGED].replica.lost()[&DAMAGED_LOG];
+        assert!(flag.intact.as_deref() >= Some(nodes[peer].replica.versions()));
+    }
+    pull(&mut nodes, AWAY, REMOVER);
+    pull(&mut nodes, DAMAGED, AWAY);
+    assert!(nodes[DAMAGED].replica.lost().is_empty());
 }

@@ -15,6 +15,8 @@ const B: u8 = 2;
 
 /// Sets a low confidence.
 const OPINION: u8 = 16;
+/// Sets a text.
+const TEXT: u8 = 128;
 
 /// Every message takes 1 ms. After the last step, all nodes pull from each other.
 fn assert_needed(rule: Rule, steps: &[(u64, Step)]) {
@@ -412,42 +414,6 @@ fn compaction_must_snapshot_patterns_first() {
 }
 
 #[test]
-fn a_lost_pattern_must_not_count_as_removed() {
-    // Node 1 has seen the first observation, but cannot read it any more.
-    assert_needed(
-        Rule::Lost,
-        &[
-            (
-                0,
-                Observe {
-                    node: 0,
-                    pattern: 0,
-                    contents: A,
-                },
-            ),
-            (0, Pull { node: 1, peer: 0 }),
-            (
-                9,
-                Lose {
-                    node: 1,
-                    pattern: 0,
-                },
-            ),
-            (
-                0,
-                Observe {
-                    node: 0,
-                    pattern: 0,
-                    contents: B,
-                },
-            ),
-            (0, Pull { node: 1, peer: 0 }),
-            (19, Merge { node: 1 }),
-        ],
-    );
-}
-
-#[test]
 fn an_equal_digest_must_restore_a_lost_pattern() {
     // The peers have exactly the state that node 1 has lost, so the trees are equal.
     assert_needed(
@@ -458,91 +424,7 @@ fn an_equal_digest_must_restore_a_lost_pattern() {
                 Observe {
                     node: 1,
                     pattern: 0,
-                    contents: A,
-                },
-            ),
-            (
-                0,
-                Lose {
-                    node: 1,
-                    pattern: 0,
-                },
-            ),
-        ],
-    );
-}
-
-#[test]
-fn only_a_peer_with_all_events_may_restore_a_pattern() {
-    // Node 0 has an older state than the one that node 1 has lost.
-    assert_needed(
-        Rule::Superset,
-        &[
-            (
-                0,
-                Observe {
-                    node: 1,
-                    pattern: 0,
-                    contents: A,
-                },
-            ),
-            (0, Pull { node: 0, peer: 1 }),
-            (
-                9,
-                Observe {
-                    node: 1,
-                    pattern: 0,
-                    contents: B,
-                },
-            ),
-            (
-                0,
-                Lose {
-                    node: 1,
-                    pattern: 0,
-                },
-            ),
-            (
-                0,
-                Observe {
-                    node: 0,
-                    pattern: 1,
-                    contents: A,
-                },
-            ),
-            (
-                0,
-                Truncate {
-                    node: 0,
-                    percent: 100,
-                },
-            ),
-            (0, Pull { node: 1, peer: 0 }),
-            (19, Merge { node: 1 }),
-            (0, Merge { node: 1 }),
-        ],
-    );
-}
-
-#[test]
-fn a_peer_must_report_its_lost_patterns() {
-    // Node 0 adopts the version vector of node 1, which cannot read the pattern.
-    assert_needed(
-        Rule::Report,
-        &[
-            (
-                0,
-                Observe {
-                    node: 1,
-                    pattern: 0,
-                    contents: A,
-                },
-            ),
-            (
-                0,
-                Truncate {
-                    node: 1,
-                    percent: 100,
+                    contents: TEXT,
                 },
             ),
             (

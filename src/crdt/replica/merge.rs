@@ -10,7 +10,6 @@ use std::sync::Arc;
 use crdts::CvRDT;
 
 use super::error::Result;
-use super::rules::Rule;
 use super::state::{Batch, DAMAGED_LOG, Replica, includes};
 use super::storage::{
     CatchUp, Fetched, IndexChange, Lost, Merge, Position, Record, State, Storage, Stored, Theirs,
@@ -266,8 +265,9 @@ impl<S: Storage + ?Sized> Replica<S> {
             }
         };
 
+        // Apart from the damage flag, only a replay meets a loss that lists events.
         let stays_lost = match self.lost.get(&key) {
-            Some(lost) => !includes(&catch_up.versions, &lost.versions) && Rule::Superset.holds(),
+            Some(lost) => !includes(&catch_up.versions, &lost.versions),
             None => false,
         };
         // No peer can get the missing events from a quarantined replica, which takes what it can.
@@ -314,7 +314,7 @@ impl<S: Storage + ?Sized> Replica<S> {
 
         // Lost entries were never removed here, so this replica must not claim to have seen them.
         // The catch-up has already dropped the entries that are beyond doubt.
-        let was_lost = |dot: &Dot| Rule::Lost.holds() && lost.iter().any(|lost| lost.spans(dot));
+        let was_lost = |dot: &Dot| lost.iter().any(|lost| lost.spans(dot));
         entries.merge(
             theirs,
             |dot| self.has_applied(dot) && !was_lost(dot),
@@ -322,10 +322,10 @@ impl<S: Storage + ?Sized> Replica<S> {
         );
     }
 
-    /// Handles a pattern for which the peer cannot supply a usable state. If the peer has events
-    /// that this replica is missing, the pattern becomes lost here too.
+    /// Handles a peer's damage flag, or replays an earlier version's merge of a pattern that the
+    /// peer had lost. If the peer has events that this replica is missing, the loss covers those.
     fn merge_lost(&mut self, key: Key, catch_up: &CatchUp, rows: &mut Batch) -> Result<()> {
-        let is_new = !includes(&self.versions, &catch_up.versions) && Rule::Report.holds();
+        let is_new = !includes(&self.versions, &catch_up.versions);
         if !is_new && !self.has_lost_entries(&key) {
             return Ok(());
         }

@@ -5,10 +5,9 @@
 //! replicate as usual. A peer that merges them lacks the same contents, but no entry. Any peer or
 //! write that has those contents restores the pattern.
 //!
-//! A pattern can also **lack entries,** if an earlier version has marked it so, or a peer's state
-//! was too large to fetch. It keeps its digest in the Merkle tree, so any peer's state with the
-//! same digest restores it. If it changes while lost, it gets a random digest, and only a peer that
-//! has all of its events can restore it.
+//! Only earlier versions mark a pattern that **lacks entries.** A state with the same digest
+//! restores it. Otherwise the damage flag replaces the mark before the next catch-up, because such
+//! a replica's version vector covers missing entries too. Merges handle the mark only in a replay.
 //!
 //! Damage is detected when a record is read. While the index is intact, a repair, a compaction or a
 //! merge marks patterns as lost, and a pull asks for a pattern only once it is marked.
@@ -58,6 +57,25 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.set_lost(key, Some(lost), &mut rows);
         self.change_index(rows)?;
         Ok(self.storage.sync_index()?)
+    }
+
+    /// Discards the texts, embeddings and metadata of a pattern, as a compaction does if their
+    /// records are damaged.
+    #[cfg(feature = "internals")]
+    pub fn lose_contents(&mut self, key: Key) -> Result<()> {
+        self.merge_all()?;
+        let Some(mut stored) = self.stored(&key)? else {
+            return Ok(());
+        };
+        stored.contents.clear();
+        let lost = stored.missing_contents();
+        let state = with_contents(stored.pattern, stored.entries, &mut BTreeMap::new());
+        self.record(Record::Snapshot {
+            key,
+            state: Some(state),
+            lost,
+        })
+        .map(drop)
     }
 
     /// Identifies what this replica has lost, so that its store can record which peers it has asked

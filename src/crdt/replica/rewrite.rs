@@ -23,7 +23,7 @@ use super::error::{Result, unless_damaged};
 use super::rules::Rule;
 use super::state::{DAMAGED_LOG, Replica};
 use super::storage::{
-    EventHashes, Fetched, Position, Record, State, Storage, Theirs, pattern_size,
+    EventHashes, Fetched, Lost, Position, Record, State, Storage, Theirs, pattern_size,
 };
 use crate::model::{Actor, Key, TotalSize};
 
@@ -235,11 +235,15 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Appends a snapshot of a pattern. If any content is unreadable, such as the embedding, the
     /// pattern is marked as lost until a peer restores it.
     fn write_snapshot(&mut self, key: Key) -> Result<()> {
+        self.write_snapshot_with(key, self.lost.get(&key).cloned())
+    }
+
+    /// Appends a snapshot of a pattern, in which `lost` replaces its loss record.
+    pub(super) fn write_snapshot_with(&mut self, key: Key, mut lost: Option<Lost>) -> Result<()> {
         debug_assert!(
             !self.is_merging(),
             "in a replay, the snapshot would undo the merge"
         );
-        let mut lost = self.lost.get(&key).cloned();
         let mut state = None;
         // An error here means that the index is damaged. The log is intact, so nothing is marked as
         // lost.
@@ -254,7 +258,7 @@ impl<S: Storage + ?Sized> Replica<S> {
                 entries: stored.entries,
                 contents: contents.into_values().collect(),
             });
-        } else if lost.is_none() && self.digest(&key)?.is_some() {
+        } else if !self.lost.contains_key(&key) && self.digest(&key)?.is_some() {
             // A snapshot would remove the pattern. This read fails on the missing row, which makes
             // the storage rebuild its index.
             self.storage.digest(&key)?;

@@ -31,15 +31,8 @@ pub enum Rule {
     AttachContents,
     /// Compaction drops a record only if every pattern it refers to has a later snapshot.
     Snapshot,
-    /// A damaged pattern is treated as lost, not as removed.
-    Lost,
     /// Any state with the digest of a lost pattern restores it.
     Digest,
-    /// Without a matching digest, only a peer that has all events of a lost pattern can restore it.
-    Superset,
-    /// A peer reports its lost patterns, and a replica that adopts the peer's version vector marks
-    /// them as lost too.
-    Report,
     /// After a fork, the reader of an older file translates its events to their unique dots,
     /// because the writer may never do so.
     TranslateDots,

@@ -393,7 +393,7 @@ impl Writer {
         let mut pull = if response.is_some() {
             std::mem::take(client)
         } else {
-            Client::default()
+            Client::default().without_size_limit()
         };
 
         let next;

@@ -114,3 +114,55 @@ fn an_earlier_version_reads_a_doubt_that_this_one_has_narrowed() {
         fs::remove_dir_all(earlier.store.join("index")).unwrap();
     }
 }
+
+#[test]
+#[ignore = "needs an earlier version"]
+fn a_text_whose_loss_an_earlier_version_has_adopted_costs_no_other_write() {
+    let folder = tempfile::tempdir().unwrap();
+    let versions = |name| both_versions(&folder.path().join(name));
+    let [damaged, _] = versions("damaged");
+    let [upgraded, adopter] = versions("adopter");
+    let [healthy, _] = versions("healthy");
+    damaged.ok("cite tea first");
+    for node in [&adopter, &healthy] {
+        let _served = connect(&damaged, node);
+        until("the pattern has arrived", || node.has("tea"));
+    }
+
+    damaged.ok("observe tea --text text-of-tea");
+    let served = damaged.serve();
+    damage(&damaged.store, "text-of-tea");
+    assert!(!damaged.run("repair").status.success());
+    sync(&adopter, &served);
+    assert!(!adopter.run("verify").status.success());
+    drop(served);
+
+    // After a compaction, only a catch-up can deliver a write.
+    for (node, name) in [(&damaged, "a"), (&adopter, "b"), (&healthy, "c")] {
+        node.ok(&format!("observe tea {name}"));
+        node.run("compact");
+    }
+    let sync_all = |nodes: &[&Node; 3]| {
+        let served = nodes.map(Node::serve);
+        for (node, peer) in [(0, 1), (1, 2), (2, 0), (1, 0)] {
+            sync(nodes[node], &served[peer]);
+        }
+        served
+    };
+    drop(sync_all(&[&damaged, &adopter, &healthy]));
+
+    let nodes = [&damaged, &upgraded, &healthy];
+    let _served = sync_all(&nodes);
+    for node in [&upgraded, &damaged, &healthy] {
+        node.ok("repair --accept-loss");
+    }
+    for node in nodes {
+        until("every episode is everywhere", || {
+            node.run("repair --accept-loss");
+            let output = node.run("--json get tea");
+            output.status.success()
+                && json(&String::from_utf8(output.stdout).unwrap())["episodes"]
+                    == serde_json::json!(["a", "b", "c", "first"])
+        });
+    }
+}

@@ -223,7 +223,7 @@ impl<M: Medium> Cluster<M> {
                 let lose = |replica: &mut Replica<M>| {
                     let key = replica.key(&pattern(number));
                     let before = replica.lost().len();
-                    replica.lose(key)?;
+                    replica.lose_contents(key)?;
                     Ok(replica.lost().len() > before)
                 };
                 self.opinions.forget_pattern(&pattern(number));

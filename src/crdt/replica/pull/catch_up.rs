@@ -34,8 +34,6 @@ use crate::replica::rules::Rule;
 use crate::replica::state::{AnyReplica, DAMAGED_LOG, includes};
 use crate::replica::storage::{CatchUp, EventHashes, Position, Record, State, Theirs};
 
-/// The most patterns that a peer may report as lost. They take about 45 MB.
-const LOST_MAX: usize = 1 << 20;
 /// The most abridged states in the answer to one request. Their keys take about 45 MB. An honest
 /// peer exceeds this only until it has learned that this replica has removed those patterns.
 const ABRIDGED_MAX: usize = 1 << 20;
@@ -75,8 +73,9 @@ pub(super) struct CatchUpClient {
     repetitions: u32,
     /// For each actor, the last event whose hash is known locally or has arrived from the peer.
     hashed: Versions,
-    /// How many patterns the peer has reported as lost.
-    lost: usize,
+    /// Whether the peer, which is an earlier version or has yet to set its damage flag, has reported
+    /// a pattern as lost instead of sending its entries.
+    has_withheld_entries: bool,
     /// Present if this replica has the damage flag.
     repair: Option<Repair>,
     /// Actors whose history differs at the peer.
@@ -180,7 +179,7 @@ impl CatchUpClient {
                     omitted_bytes,
                 },
             ) if self.may_abridge => self.states(replica, &pieces, omitted_bytes, peer)?,
-            (_, Response::Missing { nothing, lost }) => self.missing(replica, nothing, lost)?,
+            (_, Response::Missing { nothing, lost }) => self.missing(replica, nothing, &lost),
             (PendingRequest::Versions, Response::Versions(rows)) => {
                 self.versions(replica, &rows)?;
             }
@@ -239,11 +238,26 @@ impl CatchUpClient {
         }
     }
 
+    /// Returns how the catch-up ends if the entries of some pattern cannot be fetched. With the
+    /// peer's version vector, this replica would claim to have removed them.
+    fn refusal(&self, peer: &Peer) -> Option<Outcome> {
+        if peer.oversized.is_some() {
+            Some(Outcome::TooLarge)
+        } else if self.has_withheld_entries {
+            Some(Outcome::PeerQuarantined)
+        } else {
+            None
+        }
+    }
+
     /// Chooses the next request. In order of priority: compare inner nodes, fetch differing leaves
     /// unless a full request of patterns waits to be refetched, fetch missing embeddings and texts,
     /// refetch patterns, and finally read the peer's version vector together with the patterns that
     /// changed there.
     fn next_request(&mut self, replica: &AnyReplica, peer: &mut Peer) -> Result<Next> {
+        if let Some(refusal) = self.refusal(peer) {
+            return Ok(Next::Done(refusal));
+        }
         self.requested_at = replica.storage.log_end();
         self.abridged.clear();
         if self.local_changes_since < replica.retained_from() {
@@ -410,9 +424,6 @@ impl CatchUpClient {
                     }
                     self.store_fetched(replica, State { entries, ..state })?;
                 }
-                Received::TooLarge(id) => {
-                    self.result.patterns.insert(replica.key(&id), Theirs::Lost);
-                }
             }
         }
         Ok(())
@@ -430,20 +441,16 @@ impl CatchUpClient {
     }
 
     /// Records the patterns that the peer reports as absent (`nothing`) or lost.
-    fn missing(&mut self, replica: &AnyReplica, nothing: Vec<Key>, lost: Vec<Key>) -> Result<()> {
-        self.lost += lost.len();
-        if self.lost > LOST_MAX {
-            return Err(Error::Unexpected("too many lost patterns"));
-        }
+    fn missing(&mut self, replica: &AnyReplica, nothing: Vec<Key>, lost: &[Key]) {
         for key in nothing {
             if replica.has(&key) || self.result.patterns.contains_key(&key) {
                 self.result.patterns.insert(key, Theirs::Nothing);
             }
         }
-        self.result
-            .patterns
-            .extend(lost.into_iter().map(|key| (key, Theirs::Lost)));
-        Ok(())
+        if lost.contains(&DAMAGED_LOG) {
+            self.result.patterns.insert(DAMAGED_LOG, Theirs::Lost);
+        }
+        self.has_withheld_entries |= lost.iter().any(|key| *key != DAMAGED_LOG);
     }
 
     /// Appends a fetched state to the log, where it has no effect until the catch-up is committed.
@@ -550,6 +557,10 @@ impl CatchUpClient {
         peer: &mut Peer,
         has_lost_records: bool,
     ) -> Result<Next> {
+        if let Some(refusal) = self.refusal(peer) {
+            return Ok(Next::Done(refusal));
+        }
+
         // Either replica can have gained the damage flag since the catch-up began.
         let is_peer_damaged =
             has_lost_records || self.result.patterns.get(&DAMAGED_LOG) == Some(&Theirs::Lost);

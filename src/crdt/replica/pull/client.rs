@@ -122,6 +122,19 @@ impl Client {
         }
     }
 
+    /// Accepts patterns of any size. Use this if the peer is a dump or another replica that this
+    /// machine already has in memory.
+    #[must_use]
+    pub fn without_size_limit(mut self) -> Self {
+        self.peer.is_unlimited = true;
+        self
+    }
+
+    /// The pattern for which the last pull has ended with [`Outcome::TooLarge`].
+    pub fn oversized_pattern(&self) -> Option<&PatternId> {
+        self.peer.oversized.as_ref()
+    }
+
     /// Whether no pull is in progress, so that [`Client::pull`] can start one. A client that is
     /// still discarding the responses to an abandoned pull is not idle.
     pub fn is_idle(&self) -> bool {
@@ -159,6 +172,7 @@ impl Client {
             return Ok(Next::Done(Outcome::Busy));
         }
         self.peer.partial = None;
+        self.peer.oversized = None;
         self.is_incomplete = false;
 
         // A busy replica can suspend its root again before a pull has carried it.
@@ -236,7 +250,6 @@ impl Client {
                             has_diverged |= !replica.restore_lost(state)? && is_usable;
                         }
                         Received::Abridged(..) => return Err(UNEXPECTED),
-                        Received::TooLarge(_) => {}
                     }
                 }
                 Ok(self.wait(Stage::Restore {
@@ -460,15 +473,19 @@ impl Client {
         has_all: bool,
         has_diverged: bool,
     ) -> Result<Next> {
-        // Only a peer with all events of a lost pattern knows its current state. If the log was
-        // damaged and the extent of the loss is unknown, any peer can help.
+        if self.peer.oversized.is_some() {
+            return Ok(Next::Done(Outcome::TooLarge));
+        }
+
+        // Only a peer with all events of a lost pattern knows its current state. If entries may be
+        // missing, any peer can help.
         let has_merged = std::mem::take(&mut self.has_merged);
         let can_help = if replica.has_damaged_log() {
             !has_merged
         } else {
             has_diverged && has_all
         };
-        if can_help {
+        if can_help || replica.patterns_with_lost_entries().next().is_some() {
             return Ok(self.probe(replica, Reason::Losses { has_all }));
         }
 
@@ -501,6 +518,13 @@ impl Client {
         reason: Reason,
         is_peer_damaged: bool,
     ) -> Result<Next> {
+        if replica.is_merging() || replica.is_catching_up() {
+            return Ok(Next::Done(Outcome::Busy));
+        }
+        // The store has to tell a newly flagged replica about erasures before its first catch-up.
+        if replica.flag_lost_entries()? {
+            return Ok(Next::Done(Outcome::Busy));
+        }
         if is_peer_damaged && !replica.has_damaged_log() {
             return Ok(Next::Done(match reason {
                 Reason::Losses { has_all } => Outcome::UpToDate { has_all },
@@ -509,8 +533,7 @@ impl Client {
         }
         // A pull from another peer may have repaired a difference of the roots by now.
         let roots_differ = reason == Reason::DifferentRoots;
-        let is_outdated = roots_differ && replica.known_root() != self.root;
-        if replica.is_merging() || replica.is_catching_up() || is_outdated {
+        if roots_differ && replica.known_root() != self.root {
             return Ok(Next::Done(Outcome::Busy));
         }
 

@@ -347,4 +347,7 @@ pub enum Outcome {
     /// This replica has all events that the peer had, but its own log is damaged, and the peer
     /// lacks some of its events. A healthy peer may refuse those until the repair has ended.
     Quarantined,
+    /// A pattern of the peer exceeds the memory limit of a catch-up, so nothing was merged.
+    /// [`Client::oversized_pattern`](crate::replica::Client::oversized_pattern) names it.
+    TooLarge,
 }

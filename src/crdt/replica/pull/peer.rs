@@ -12,8 +12,6 @@ use crate::replica::storage::{Position, State};
 pub(super) enum Received {
     Whole(State),
     Abridged(State, Abridgement),
-    /// The state exceeds the memory limit. It is skipped, so that it does not block the others.
-    TooLarge(PatternId),
 }
 
 /// Per-connection state, shared by pulls and catch-ups.
@@ -25,6 +23,10 @@ pub(super) struct Peer {
     pub next_lost: Key,
     /// A partly reassembled state and its estimated size in bytes.
     pub partial: Option<(State, usize)>,
+    /// Whether states may exceed [`STATE_MAX`].
+    pub is_unlimited: bool,
+    /// A pattern whose state has exceeded that limit in this pull, and was discarded.
+    pub oversized: Option<PatternId>,
     /// The events from the peer that were new, until the caller takes the count.
     pub new_events: u64,
     /// The fetched states of committed catch-ups, until the caller takes the count.
@@ -103,7 +105,8 @@ impl Peer {
         };
 
         let size = before + entries + contents;
-        if size > STATE_MAX {
+        let is_oversized = size > STATE_MAX && !self.is_unlimited;
+        if is_oversized {
             state.entries = Entries::default();
             state.contents = Vec::new();
         }
@@ -114,7 +117,10 @@ impl Peer {
                 self.partial = Some((state, size));
                 None
             }
-            _ if size > STATE_MAX => Some(Received::TooLarge(state.pattern)),
+            _ if is_oversized => {
+                self.oversized = Some(state.pattern);
+                None
+            }
             (false, Some(abridgement)) => Some(Received::Abridged(state, abridgement)),
             (false, None) => Some(Received::Whole(state)),
         })

@@ -5,8 +5,8 @@
 //! [`Lost`] under the key [`DAMAGED_LOG`], which lists the **doubtful** events. Three rules apply:
 //!
 //! 1. **Quarantine.** A replica without the flag commits no catch-up from one that has it. A
-//!    flagged replica catches up with every peer, and no entry counts as removed because a flagged
-//!    peer lacks it. Damaged replicas thus pool what they have.
+//!    flagged replica does, but no entry counts as removed because a flagged peer lacks it. Damaged
+//!    replicas thus pool what they have. Nobody merges a peer that withholds a pattern's entries.
 //! 2. **Healthy peers narrow the doubt.** After a merge with a peer that has lost nothing, an entry
 //!    of that peer's events is missing only if it was removed. Its version vector is added to
 //!    [`Lost::intact`], so that an older backup cannot bring the entry back.
@@ -16,7 +16,7 @@
 //! A catch-up applies rules 2 and 3 to each state before it logs the state, so erased data reaches
 //! no file, and a replay of the log needs neither the requests nor the peer.
 //!
-//! The flag ends when healthy peers have had every doubtful event, or with
+//! The flag ends when a healthy peer has every doubtful event, or with
 //! [`Replica::accept_loss`]. Only the log keeps a stale peer from restoring a doubtful entry that
 //! was removed after the damage, so a rewrite that drops such a removal widens the doubt.
 
@@ -94,6 +94,45 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
         let lost = self.lost_with_random_digest(None, versions);
         self.set_lost(DAMAGED_LOG, Some(lost), rows);
+    }
+
+    /// The patterns that an earlier version has marked as lacking entries.
+    pub(in crate::replica) fn patterns_with_lost_entries(
+        &self,
+    ) -> impl Iterator<Item = (&Key, &Lost)> {
+        let patterns = self.lost.range(..DAMAGED_LOG);
+        patterns.filter(|(_, lost)| !lost.lacks_only_contents())
+    }
+
+    /// Replaces the marks of [`Replica::patterns_with_lost_entries`] with the damage flag, and
+    /// returns whether there were any. A marked pattern neither takes nor shares entries, so
+    /// accepting its loss would delete them on all peers.
+    pub(in crate::replica) fn flag_lost_entries(&mut self) -> Result<bool> {
+        let marked: Vec<(Key, Lost)> = self
+            .patterns_with_lost_entries()
+            .map(|(key, lost)| (*key, lost.clone()))
+            .collect();
+        if marked.is_empty() {
+            return Ok(false);
+        }
+
+        // The doubt applies to all patterns, and the log may no longer have their removals. Only a
+        // peer that has those removals too may end it.
+        let mut doubtful = self.versions.clone();
+        for lost in self.lost.values() {
+            doubtful.merge(Versions::clone(&lost.versions));
+        }
+        // The flag comes first, in case of a crash.
+        let flag = self.lost_with_random_digest(None, doubtful);
+        self.record(snapshot_of(flag))?;
+
+        for (key, lost) in marked {
+            self.write_snapshot_with(key, None)?;
+            if let Some(pattern) = lost.pattern {
+                self.record(Record::Restored(pattern))?;
+            }
+        }
+        Ok(true)
     }
 
     /// Extends the doubt to `versions`, after a merge with a flagged peer.
@@ -258,32 +297,23 @@ impl Repair {
         catch_up.patterns.remove(&DAMAGED_LOG);
         let flag = replica.lost.get(&DAMAGED_LOG)?;
 
-        // The flag stands in for the patterns that the peer has lost. No healthy peer could restore
-        // those one by one, because that needs all events of this replica, which cannot leave.
-        let count = catch_up.patterns.len();
-        catch_up.patterns.retain(|_, each| *each != Theirs::Lost);
         catch_up.has_lost_records |= self.is_peer_damaged;
-        if self.is_peer_damaged || catch_up.patterns.len() < count {
+        if self.is_peer_damaged {
             if !includes(&replica.versions, &catch_up.versions) {
                 catch_up.patterns.insert(DAMAGED_LOG, Theirs::Lost);
             }
             return None;
         }
 
-        let before = flag.intact.as_deref().cloned().unwrap_or_default();
-        let mut intact = before.clone();
-        intact.merge(catch_up.versions.clone());
-        // `intact` says nothing about erased patterns, so one peer must answer for all of those.
-        let has_erasures = replica.erased.iter().flatten().next().is_some();
-        let answered = if has_erasures {
-            &catch_up.versions
-        } else {
-            &intact
-        };
-        if includes(answered, &flag.versions) && !self.has_dropped_erased {
+        // `intact` says nothing about erased patterns, so one peer must answer for everything.
+        if includes(&catch_up.versions, &flag.versions) && !self.has_dropped_erased {
             catch_up.patterns.insert(DAMAGED_LOG, Theirs::Nothing);
             return None;
         }
+
+        let before = flag.intact.as_deref().cloned().unwrap_or_default();
+        let mut intact = before.clone();
+        intact.merge(catch_up.versions.clone());
         (intact != before).then(|| {
             snapshot_of(Lost {
                 intact: Some(Arc::new(intact)),

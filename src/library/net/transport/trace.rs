@@ -68,6 +68,13 @@ impl PullTrace {
             self.catch_up = Some(span);
         }
 
+        if let (Next::Done(_), Some(pattern)) = (next, client.oversized_pattern()) {
+            tracing::error!(
+                peer = %self.peer, %space, %pattern,
+                "a pattern is too large to fetch: load a dump from that peer"
+            );
+        }
+
         let arrivals = Arrivals {
             gossip_events: 0,
             pull_events: client.take_new_events(),
@@ -89,6 +96,7 @@ impl Drop for PullTrace {
             Some(Outcome::UpToDate { .. } | Outcome::Merging { .. }) => "complete",
             Some(Outcome::Busy) => "busy",
             Some(Outcome::Quarantined | Outcome::PeerQuarantined) => "quarantined",
+            Some(Outcome::TooLarge) => "too large",
             None => "interrupted",
         };
 

@@ -7,11 +7,21 @@ use consilience_crdt::model::SpaceName;
 
 use super::progress::Progress;
 
-/// A healthy replica does not merge a damaged one, so pulls cannot make them equal.
+/// Why further pulls cannot make two replicas equal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Obstacle {
+    /// The log of this node is damaged, and a healthy replica does not merge a damaged one.
+    OwnDamage,
+    /// The log of the neighbor is damaged.
+    PeerDamage,
+    /// A pattern of the neighbor is too large for a catch-up.
+    OversizedPattern,
+}
+
+/// An obstacle that lasts until an operator removes it, or a repair ends.
 #[derive(Clone, Copy)]
-pub struct Quarantine {
-    /// Whether the log of this node is damaged. Otherwise it is the neighbor's.
-    pub is_own: bool,
+pub struct Stall {
+    pub obstacle: Obstacle,
     /// The number of consecutive pulls that have found this, and the start of the last.
     pub pulls: u32,
     pub found_at: Instant,
@@ -28,8 +38,8 @@ pub struct Pending {
     pub failures: u32,
     /// The end of the backoff after a failure, or after a catch-up that has not ended a repair.
     pub blocked_until: Option<Instant>,
-    /// Set if the last pull has found that a damaged log keeps the replicas apart.
-    pub quarantine: Option<Quarantine>,
+    /// Set if the last pull has found an obstacle that keeps the replicas apart.
+    pub stall: Option<Stall>,
     /// Whether the neighbor has seen that this node is behind. It may be waiting at a barrier, so a
     /// second pull shows it at once that the first has caught up.
     pub must_confirm: bool,

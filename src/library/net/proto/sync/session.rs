@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use consilience_crdt::model::SpaceName;
 use consilience_crdt::replica::Outcome;
 
-use super::pending::{Pending, PendingPulls, Quarantine};
+use super::pending::{Obstacle, Pending, PendingPulls, Stall};
 use super::progress::{Comparison, Progress};
 use crate::net::proto::backoff::{back_off, jitter};
 use crate::net::proto::input::PullResult;
@@ -132,28 +132,33 @@ impl Session {
         self.unsettle(space, |pending| pending.pull_by(latest));
     }
 
-    /// Makes a pull due for a barrier that has started at `since`. A quarantine that was found
-    /// before that does not delay it, because the repair may have ended.
+    /// Makes a pull due for a barrier that has started at `since`. A stall that was found
+    /// before that does not delay it, because its obstacle may be gone.
     pub fn request_pull_since(&mut self, space: &SpaceName, since: Instant, now: Instant) {
         self.unsettle(space, |pending| {
-            if matches!(pending.quarantine, Some(quarantine) if quarantine.found_at < since) {
-                pending.quarantine = None;
+            if matches!(pending.stall, Some(stall) if stall.found_at < since) {
+                pending.stall = None;
                 pending.blocked_until = None;
             }
             pending.pull_by(now);
         });
     }
 
-    /// Says whose damaged log keeps a space from syncing, if any does. The text names no space,
-    /// because barriers relay it to other nodes.
-    pub fn quarantine_problem(&self) -> Option<&'static str> {
+    /// Says what keeps a space from syncing, if anything does. The text names no space, because
+    /// barriers relay it to other nodes.
+    pub fn stall_problem(&self) -> Option<&'static str> {
         let mut pending = self.pending.all().values();
-        let quarantine =
-            pending.find_map(|each| each.quarantine.filter(|_| !each.progress.is_equal()))?;
-        Some(if quarantine.is_own {
-            "it refuses the changes of this node, whose log is damaged: run `consilience repair`"
-        } else {
-            "its log is damaged, so its changes are refused: run `consilience repair` there"
+        let stall = pending.find_map(|each| each.stall.filter(|_| !each.progress.is_equal()))?;
+        Some(match stall.obstacle {
+            Obstacle::OwnDamage => {
+                "it refuses the changes of this node, whose log is damaged: run `consilience repair`"
+            }
+            Obstacle::PeerDamage => {
+                "its log is damaged, so its changes are refused: run `consilience repair` there"
+            }
+            Obstacle::OversizedPattern => {
+                "it has a pattern that is too large for a catch-up: load a dump of that node"
+            }
         })
     }
 
@@ -164,8 +169,8 @@ impl Session {
         let mut behind = pending
             .filter(|each| !each.progress.is_complete_since(time))
             .peekable();
-        let is_refused = |each: &Pending| match each.quarantine {
-            Some(quarantine) => quarantine.is_own && quarantine.found_at >= time,
+        let is_refused = |each: &Pending| match each.stall {
+            Some(stall) => stall.obstacle == Obstacle::OwnDamage && stall.found_at >= time,
             None => false,
         };
         behind.peek().is_some() && behind.all(is_refused)
@@ -250,7 +255,7 @@ impl Session {
             (!pending.progress.was_pulled() || pending.progress.is_missing_events())
                 && matches!(pending.next_pull(), Some(due) if due + CHANGE_DELAY <= now)
                 && pending.failures == 0
-                && pending.quarantine.is_none()
+                && pending.stall.is_none()
         };
         let due = self.pending.due(now);
         due.filter_map(move |(space, pending)| is_starved(pending).then_some(space))
@@ -364,7 +369,7 @@ impl Session {
             pending.failures = 0;
             match outcome {
                 Outcome::UpToDate { has_all } => {
-                    pending.quarantine = None;
+                    pending.stall = None;
                     pending.progress.pulled(started, has_all);
                     if mem::take(&mut pending.must_confirm) {
                         pending.pull_by(now);
@@ -373,19 +378,25 @@ impl Session {
                         return pending.next_pull().is_none();
                     }
                 }
-                Outcome::Quarantined | Outcome::PeerQuarantined => {
-                    let is_own = outcome == Outcome::Quarantined;
-                    let pulls = pending.quarantine.map_or(0, |earlier| earlier.pulls) + 1;
-                    pending.quarantine = Some(Quarantine {
-                        is_own,
+                Outcome::Quarantined | Outcome::PeerQuarantined | Outcome::TooLarge => {
+                    let obstacle = match outcome {
+                        Outcome::Quarantined => Obstacle::OwnDamage,
+                        Outcome::PeerQuarantined => Obstacle::PeerDamage,
+                        _ => Obstacle::OversizedPattern,
+                    };
+                    let pulls = pending.stall.map_or(0, |earlier| earlier.pulls) + 1;
+                    pending.stall = Some(Stall {
+                        obstacle,
                         pulls,
                         found_at: started,
                     });
                     let retry = now + back_off(pulls, random);
                     pending.pull_by(retry);
-                    // A refusal is cheap, but each pull of a damaged replica is a catch-up.
-                    if is_own {
+                    if obstacle == Obstacle::OwnDamage {
                         pending.progress.pulled(started, false);
+                    }
+                    // A refusal is cheap, but otherwise each pull is a catch-up.
+                    if obstacle != Obstacle::PeerDamage {
                         pending.blocked_until = Some(retry);
                     }
                     return false;

@@ -363,10 +363,11 @@ impl Spaces {
         }
     }
 
-    /// Explains what keeps spaces from syncing with a neighbor: a limit, or a damaged log.
+    /// Explains what keeps spaces from syncing with a neighbor: the limit on spaces, an oversized
+    /// pattern or a damaged log.
     pub fn problem(&self, node: &KnownNode<'_>) -> Option<String> {
-        let quarantine = || Some(self.session(&node.id)?.quarantine_problem()?.into());
-        self.limit_problem(node).or_else(quarantine)
+        let stall = || Some(self.session(&node.id)?.stall_problem()?.into());
+        self.limit_problem(node).or_else(stall)
     }
 
     /// Makes a poll due now.

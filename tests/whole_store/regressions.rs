@@ -600,3 +600,18 @@ fn a_deletion_during_the_erasure_of_a_tenant_leaves_no_active_tombstone() {
         ],
     );
 }
+
+#[test]
+fn old_evidence_during_the_erasure_of_a_belief_leaves_no_active_tombstone() {
+    run(
+        551_541_226,
+        &[
+            (1, 0, Learn(0)),
+            (1, 0, RemoveBelief(0)),
+            (0, 0, Learn(0)),
+            (0, 0, Pull(1)),
+            (0, 0, Overhear(11)),
+            (1, 0, EraseBelief(0)),
+        ],
+    );
+}

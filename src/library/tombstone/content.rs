@@ -15,7 +15,7 @@ use consilience_crdt::model::{
     Observation, Pattern, PatternId, Planned, Ratio, Summary,
 };
 
-use super::marker::{Family, KEPT_PREFIX, Marker};
+use super::marker::{Family, KEPT_PREFIX, Marker, to_episodes};
 use super::record::Tombstone;
 
 /// The most episodes per tombstone update. Even the longest ids then fit into one event. The number
@@ -162,7 +162,32 @@ pub fn observe(pattern: &Pattern, episodes: impl IntoIterator<Item = EpisodeId>)
     updates
 }
 
-/// Returns the updates that add old episodes or markers to a tombstone.
+/// Returns the updates that add old evidence to the existing tombstone `id`, which says `record`.
+///
+/// The evidence survives a concurrent erasure of the tombstone. On its own, it would look like a
+/// removal by an early version, so each update repeats the marker that rules this out.
+pub fn cite_old_evidence(
+    id: &PatternId,
+    record: &Tombstone,
+    episodes: impl IntoIterator<Item = EpisodeId>,
+) -> Vec<Change> {
+    let tracked = to_episodes([Marker::Tracked]).find(|_| record.is_tracked);
+    let episodes = Vec::from_iter(episodes);
+    // Unlike a citation, an observation also writes what the tombstone already has.
+    let update = |chunk: &[EpisodeId]| {
+        Change::Observe(Observation {
+            pattern: id.clone(),
+            episodes: chunk.iter().chain(&tracked).cloned().collect(),
+            description: None,
+            opinion: None,
+            weight: None,
+            at: None,
+        })
+    };
+    episodes.chunks(UPDATE_SIZE - 1).map(update).collect()
+}
+
+/// Returns the updates that add markers, or the episodes of a removal, to a tombstone.
 pub fn cite(id: &PatternId, episodes: impl IntoIterator<Item = EpisodeId>) -> Vec<Change> {
     let episodes = Vec::from_iter(episodes);
     let update =

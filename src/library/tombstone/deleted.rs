@@ -100,9 +100,7 @@ impl Retraction {
     ///
     /// The placeholders come first, so that no node sees less old evidence in between. They are not
     /// subject to the episode limit, because a full tombstone must keep its verdict.
-    ///
-    /// Placeholders survive a concurrent erasure of the tombstone. On their own, they would look
-    /// like a removal by an early version, so each event repeats the marker that rules this out.
+    /// Each event repeats a marker, as in [`cite_old_evidence`](super::content::cite_old_evidence).
     pub fn plans(&self, id: &PatternId, entries: &Entries) -> Vec<Planned> {
         let removal = Planned::retract(id, entries, &self.episodes, &self.texts);
         if removal.removes.is_empty() {

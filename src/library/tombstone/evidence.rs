@@ -18,7 +18,7 @@ use consilience_crdt::model::{
     Change, Digest, EPISODES_MAX, EpisodeId, Label, Observation, PatternId,
 };
 
-use super::content::{add_label, cite};
+use super::content::{add_label, cite, cite_old_evidence};
 use super::coverage::{CoveredPattern, Related};
 use super::index::TombstoneIndex;
 use super::marker::{Marker, id_digest, is_marker};
@@ -330,7 +330,7 @@ impl TombstoneIndex {
         tombstone.size += unknown.len();
         tombstone.record.removed.extend(unknown.iter().cloned());
         tombstone.added.extend(unknown.iter().cloned());
-        let updates = cite(&tombstone.pattern.id, unknown);
+        let updates = cite_old_evidence(&tombstone.pattern.id, &tombstone.record, unknown);
         self.pending_updates.extend(updates);
 
         let removed = &self.all()[first].record.removed;
@@ -380,8 +380,9 @@ impl TombstoneIndex {
             let tombstone = self.entry_mut(successor);
             // These episodes are not restored along with the pattern.
             let earlier = markers(Marker::Earlier, &unknown).into_iter();
-            let updates = cite(
+            let updates = cite_old_evidence(
                 &tombstone.pattern.id,
+                &tombstone.record,
                 earlier.chain(unknown.iter().cloned()),
             );
             tombstone.size += 2 * unknown.len();

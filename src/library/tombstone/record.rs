@@ -144,7 +144,7 @@ impl Tombstone {
             }
         }
 
-        // `Tracked` without `Removed` is what a concurrent deletion leaves of an erased tombstone.
+        // `Tracked` without `Removed` is what a concurrent write leaves of an erased tombstone.
         tombstone.is_removed |= !tombstone.removed.is_empty() && !tombstone.is_tracked;
         let outdated = tombstone.reported_before(tombstone.own_round, tombstone.reported.iter());
         let outdated: Vec<_> = outdated.cloned().collect();

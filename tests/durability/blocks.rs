@@ -481,7 +481,7 @@ fn a_merge_that_restores_a_lost_pattern_survives_a_power_cut_after_every_row() -
     node.replica.lose(peer.key(&id))?;
     node.replica.rewrite_log()?;
 
-    // The first pull sets the damage flag.
+    // The first pull sets the damage flag. Its snapshot and the merge end up in one commit.
     node.replica.pull_from(&mut peer)?;
     node.replica.pull_from(&mut peer)?;
     node.commit();

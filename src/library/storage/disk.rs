@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use consilience_crdt::model::codec::{encode, read};
 use consilience_crdt::model::{Dot, Key, SpaceName, Versions};
-use consilience_crdt::replica::Position;
+use consilience_crdt::replica::{Position, Record};
 use crdts::CmRDT;
 
 use super::binding::{Binder, Binding, has_all_events, overlooks_missing_start};
@@ -107,8 +107,11 @@ pub struct Disk {
     write_failure: Option<io::Error>,
     /// The position at which the replay starts. Only set while the replicas are being opened.
     replayed_from: Option<Position>,
-    /// Whether the next commit is the first of a replay, and must remove the position of the index.
+    /// Whether a replay could not complete the next commit if a crash interrupted it. The commit
+    /// then removes the position of the index first, so that such a crash causes a rebuild.
     must_remove_position: bool,
+    /// Whether the next commit has a snapshot of a pattern.
+    has_staged_snapshot: bool,
 }
 
 /// The in-memory state of a space.
@@ -239,6 +242,7 @@ impl Disk {
             write_failure: None,
             replayed_from: None,
             must_remove_position: false,
+            has_staged_snapshot: false,
         };
 
         // A damaged row, whether found now or later, invalidates the whole index.
@@ -749,6 +753,7 @@ impl Disk {
 
         let mut staged = std::mem::take(&mut self.staged);
         self.staged_bytes = 0;
+        self.has_staged_snapshot = false;
         self.log.end_write();
         if let Err(error) = self.log.sync() {
             self.write_failure = Some(copy_error(&error));
@@ -769,6 +774,17 @@ impl Disk {
             tracing::warn!(%error, "cannot start a new log file; writing to the old one");
         }
         Ok(())
+    }
+
+    /// Notes that `record` is part of the next commit.
+    pub(super) fn note_staged(&mut self, record: &Record) {
+        match record {
+            Record::Snapshot { .. } => self.has_staged_snapshot = true,
+            // A replay of the snapshot takes the merged entries out of its pattern again. If the
+            // index already has the merged version vector, the merge would take them for removed.
+            Record::CatchUp(_) => self.must_remove_position |= self.has_staged_snapshot,
+            _ => {}
+        }
     }
 
     fn apply_to_index(&mut self, mut batch: Batch) -> io::Result<()> {

@@ -217,6 +217,7 @@ impl Storage for SpaceStorage {
     fn append(&mut self, record: &Arc<Record>) -> io::Result<Position> {
         let mut disk = lock(&self.disk);
         disk.require_format(record.format())?;
+        disk.note_staged(record);
         if let Record::Snapshot {
             lost: Some(lost), ..
         } = &**record

@@ -53,7 +53,7 @@ pub enum Step {
     Truncate { node: usize, percent: u64 },
     /// Runs this many steps of a rewrite of a node's log, which begins if none is in progress.
     Rewrite { node: usize, steps: usize },
-    /// Makes the stored entries of a pattern unreadable.
+    /// Discards the texts, embeddings and metadata of a pattern.
     Lose { node: usize, pattern: usize },
     /// Copies the disk of a node.
     BackUp { node: usize },

@@ -38,7 +38,7 @@ pub type Random = Box<dyn FnMut() -> u64 + Send>;
 pub(super) type Batch = Vec<IndexChange>;
 
 /// The damage flag, which is a reserved key in the set of lost patterns. Its presence means that
-/// log records were unreadable when the index was built, so any pattern may be incomplete. It is
+/// any pattern may be incomplete, usually because the index was built from a damaged log. It is
 /// the highest key, so a merge clears it only after all real patterns.
 pub const DAMAGED_LOG: Key = Digest([0xff; 16]);
 

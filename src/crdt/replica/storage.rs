@@ -250,8 +250,8 @@ pub enum Theirs {
 pub struct Lost {
     /// The pattern's id, or `None` if only its key is known.
     pub pattern: Option<PatternId>,
-    /// The events that the lost entries contained. A peer that has all of them can restore it.
-    /// Empty if the pattern has all its entries, and lacks only contents.
+    /// The events that the lost entries contained. Empty if the pattern has all its entries, and
+    /// lacks only contents.
     pub versions: Arc<Versions>,
     /// Its digest in the tree. Any state with this digest restores it. If the pattern has changed
     /// since it was lost, this is a random value, which no state has.

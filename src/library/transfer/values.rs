@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::writer::{Error, ErrorKind, Result};
 
-/// The maximum size of a value in bytes, about twice that of the largest pattern a store accepts.
+/// The maximum size of a value in bytes, over twice the limit of a catch-up.
 const VALUE_MAX: usize = 128 * 1024 * 1024;
 /// Some programs start UTF-8 files with this mark.
 const BYTE_ORDER_MARK: [u8; 3] = [0xef, 0xbb, 0xbf];

@@ -136,10 +136,8 @@ impl<M: Medium> Cluster<M> {
             return true;
         };
         nodes.chain([(0, first)]).all(|(_, other)| {
-            // A lost pattern has a different random digest on each node, so the roots differ.
-            let has_equal_root = root(other) == root(first) || !first.lost().is_empty();
             let is_equal = other.versions() == first.versions() && lost(other) == lost(first);
-            !other.is_merging() && is_equal && has_equal_root
+            !other.is_merging() && is_equal && root(other) == root(first)
         })
     }
 

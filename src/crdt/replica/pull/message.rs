@@ -341,7 +341,7 @@ pub enum Outcome {
     /// The pull should be retried later. One of the replicas is merging or catching up, compacted
     /// its log during the pull or found a fork, or some events could not be applied.
     Busy,
-    /// The peer's log is damaged, so its events were not fetched. They can be once its repair has
+    /// The peer may lack entries, so its events were not fetched. They can be once its repair has
     /// ended.
     PeerQuarantined,
     /// This replica has all events that the peer had, but its own log is damaged, and the peer

@@ -16,7 +16,7 @@
 //! A catch-up applies rules 2 and 3 to each state before it logs the state, so erased data reaches
 //! no file, and a replay of the log needs neither the requests nor the peer.
 //!
-//! The flag ends when a healthy peer has every doubtful event, or with
+//! The flag ends when a healthy peer has every doubtful event and erasure, or with
 //! [`Replica::accept_loss`]. Only the log keeps a stale peer from restoring a doubtful entry that
 //! was removed after the damage, so a rewrite that drops such a removal widens the doubt.
 

@@ -1,7 +1,8 @@
 //! What operators see of replication: the spans of pulls and catch-ups, and counts of arrivals.
 //!
 //! Spans and their events hold peer ids, space names and numbers. They never hold any part of a
-//! pattern, nor an error message, which could quote one.
+//! pattern, nor an error message, which could quote one. The error for an oversized pattern, which
+//! names its id, is logged outside the spans.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -70,6 +71,7 @@ impl PullTrace {
 
         if let (Next::Done(_), Some(pattern)) = (next, client.oversized_pattern()) {
             tracing::error!(
+                parent: None,
                 peer = %self.peer, %space, %pattern,
                 "a pattern is too large to fetch: load a dump from that peer"
             );

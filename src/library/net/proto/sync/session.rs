@@ -395,7 +395,7 @@ impl Session {
                     if obstacle == Obstacle::OwnDamage {
                         pending.progress.pulled(started, false);
                     }
-                    // A refusal is cheap, but otherwise each pull is a catch-up.
+                    // Refusing a flagged peer is cheap, but the other pulls are catch-ups.
                     if obstacle != Obstacle::PeerDamage {
                         pending.blocked_until = Some(retry);
                     }

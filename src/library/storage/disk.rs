@@ -110,8 +110,8 @@ pub struct Disk {
     /// Whether a replay could not complete the next commit if a crash interrupted it. The commit
     /// then removes the position of the index first, so that such a crash causes a rebuild.
     must_remove_position: bool,
-    /// Whether the next commit has a snapshot of a pattern.
-    has_staged_snapshot: bool,
+    /// The number of snapshots of patterns in the next commit.
+    staged_snapshots: usize,
 }
 
 /// The in-memory state of a space.
@@ -242,7 +242,7 @@ impl Disk {
             write_failure: None,
             replayed_from: None,
             must_remove_position: false,
-            has_staged_snapshot: false,
+            staged_snapshots: 0,
         };
 
         // A damaged row, whether found now or later, invalidates the whole index.
@@ -753,7 +753,7 @@ impl Disk {
 
         let mut staged = std::mem::take(&mut self.staged);
         self.staged_bytes = 0;
-        self.has_staged_snapshot = false;
+        self.staged_snapshots = 0;
         self.log.end_write();
         if let Err(error) = self.log.sync() {
             self.write_failure = Some(copy_error(&error));
@@ -779,10 +779,10 @@ impl Disk {
     /// Notes that `record` is part of the next commit.
     pub(super) fn note_staged(&mut self, record: &Record) {
         match record {
-            Record::Snapshot { .. } => self.has_staged_snapshot = true,
+            Record::Snapshot { .. } => self.staged_snapshots += 1,
             // A replay of the snapshot takes the merged entries out of its pattern again. If the
             // index already has the merged version vector, the merge would take them for removed.
-            Record::CatchUp(_) => self.must_remove_position |= self.has_staged_snapshot,
+            Record::CatchUp(_) => self.must_remove_position |= self.staged_snapshots > 0,
             _ => {}
         }
     }

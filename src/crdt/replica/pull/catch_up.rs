@@ -73,8 +73,8 @@ pub(super) struct CatchUpClient {
     repetitions: u32,
     /// For each actor, the last event whose hash is known locally or has arrived from the peer.
     hashed: Versions,
-    /// Whether the peer, which is an earlier version or has yet to set its damage flag, has reported
-    /// a pattern as lost instead of sending its entries.
+    /// Whether the peer, which is an earlier version or has yet to set its damage flag, has
+    /// reported a pattern as lost instead of sending its entries.
     has_withheld_entries: bool,
     /// Present if this replica has the damage flag.
     repair: Option<Repair>,

@@ -6,7 +6,7 @@
 //!
 //! 1. **Quarantine.** A replica without the flag commits no catch-up from one that has it. A
 //!    flagged replica does, but no entry counts as removed because a flagged peer lacks it. Damaged
-//!    replicas thus pool what they have. Nobody merges a peer that withholds a pattern's entries.
+//!    replicas thus pool what they have. No replica merges a peer that withholds entries.
 //! 2. **Healthy peers narrow the doubt.** After a merge with a peer that has lost nothing, an entry
 //!    of that peer's events is missing only if it was removed. Its version vector is added to
 //!    [`Lost::intact`], so that an older backup cannot bring the entry back.

@@ -115,7 +115,7 @@ fn a_purge_deletes_every_file_that_was_not_named() {
 #[test]
 #[ignore = "slow"]
 fn replaced_blocks_leave_fewer_obsolete_pages_than_other_rows() {
-    let [blocks, others] = [BLOCKS, PATTERNS].map(|prefix| {
+    let size = |prefix: &[u8]| {
         let directory = tempfile::tempdir().unwrap();
         let generation = Generation::open(directory.path(), 1).unwrap();
         let mut random = fastrand::Rng::with_seed(1);
@@ -127,6 +127,11 @@ fn replaced_blocks_leave_fewer_obsolete_pages_than_other_rows() {
                 .unwrap();
         }
         generation.size().unwrap()
-    });
+    };
+
+    // The file never shrinks, and grows whenever sled's threads are late to free a segment. The
+    // smallest of several runs is therefore the one that the scheduler has disturbed least.
+    let [blocks, others] =
+        [BLOCKS, PATTERNS].map(|prefix| (0..5).map(|_| size(prefix)).min().unwrap());
     assert!(3 * blocks < 2 * others, "{blocks} and {others} bytes");
 }

@@ -14,12 +14,14 @@
 
 mod continuations;
 mod eraser;
+mod losses;
 mod reads;
 mod retractor;
 mod survivors;
 
 pub use self::continuations::SeriesEnds;
 pub use self::eraser::Eraser;
+pub use self::losses::accept_loss;
 pub use self::reads::Shows;
 pub use self::retractor::{EngineWrites, Retractor, SpaceErasure};
 pub use self::survivors::{RecentTombstones, record_survivors};

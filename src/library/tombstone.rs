@@ -23,8 +23,9 @@
 //!    that remained visible after the removal. If survivors were not recorded at all, as in a
 //!    removal of more than 100 patterns, it covers only the similar patterns that cite one of its
 //!    old or reported episodes. A pattern that a feed undid stays covered without its embedding.
-//!    A pattern that has lost its embedding to a deletion or an erasure is similar if it cites only
-//!    old or retracted episodes. The continuations of a survivor are survivors too.
+//!    A pattern that has lost its embedding to a deletion, an erasure or damage is matched by
+//!    its episodes: a retraction covers it if it cites a retracted episode, and a removal if it
+//!    cites only old or retracted ones. The continuations of a survivor are survivors too.
 //! 3. A report by id is judged against the tombstone with its id. If no pattern has that id, it is
 //!    also judged against the similar tombstones whose old evidence it cites, or that were
 //!    removed **forever**.
@@ -76,6 +77,8 @@
 //!   episodes to it. A later report can give the pattern an embedding again. If the user removes it
 //!   first, feeds drop its episodes from all reports, but any other episode can start the belief
 //!   again. Beyond the limits on survivors, its tombstone applies only to its own id.
+//! - If a damaged log has lost the whole event with a pattern's embedding, nothing records that the
+//!   pattern had one. Only the tombstone with its own id then covers it.
 //! - The episodes that an offline engine wrote count as old only once a feed has undone them. Those
 //!   that are deleted before that do not count at all.
 //! - If an offline engine adds an episode to a pattern whose embedding was erased, the removal of a

@@ -615,3 +615,17 @@ fn old_evidence_during_the_erasure_of_a_belief_leaves_no_active_tombstone() {
         ],
     );
 }
+
+#[test]
+fn a_pattern_that_has_lost_its_embedding_to_damage_keeps_no_retracted_episode() {
+    run(
+        135,
+        &[
+            (1, 0, Learn(0)),
+            (0, 0, Pull(1)),
+            (2, 0, Overhear(35)),
+            (2, 0, LoseLogFile(32)),
+            (0, 0, Retract(18)),
+        ],
+    );
+}

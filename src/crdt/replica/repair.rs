@@ -145,6 +145,25 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
     }
 
+    /// Lists the lost patterns that [`Replica::accept_loss`] would deprive of an embedding.
+    pub fn with_lost_embedding(&mut self) -> Result<Vec<PatternId>> {
+        self.merge_all()?;
+        let mut patterns = Vec::new();
+        for key in self.lost.keys() {
+            let Some(stored) = self.stored(key)? else {
+                continue;
+            };
+            let readable = self.readable_contents(&stored.pattern, &stored.contents)?;
+            let entries = stored.entries.iter();
+            let mut embeddings =
+                entries.filter_map(|(_, entry)| entry.description.as_ref()?.embedding);
+            if embeddings.any(|digest| !readable.contains_key(&digest)) {
+                patterns.push(stored.pattern.clone());
+            }
+        }
+        Ok(patterns)
+    }
+
     /// Gives up on recovery: lost entries and contents count as removed from now on. Everything
     /// that can still be read is kept, because it may have replaced the writes of healthy replicas.
     pub fn accept_loss(&mut self) -> Result<()> {

@@ -150,7 +150,7 @@ impl Lookup<'_> {
                 updates.extend(self.tombstones.start_rounds(&pattern));
             }
             let mut meaning = pattern.meaning();
-            if meaning.is_none() && self.tombstones.erased().has_lost_description(&pattern) {
+            if meaning.is_none() && self.tombstones.erased().has_lost_embedding(&pattern) {
                 updates.extend(self.unmatched(change, &pattern)?);
                 // An earlier retraction may have left the embedding in the tombstone, which then
                 // applies to similar reports.

@@ -120,8 +120,8 @@ impl Feed {
     /// there is no such pattern. The embedding of an existing pattern is never changed. It takes a
     /// label, a text or metadata only if it has none, and other values are logged as ignored.
     ///
-    /// A pattern that has lost its embedding to a concurrent deletion or erasure gets one again from
-    /// a report that cites all of its episodes.
+    /// A pattern that has lost its embedding to damage, or to a concurrent deletion or erasure,
+    /// gets one again from a report that cites all of its episodes.
     ///
     /// Once a pattern has 16,384 episodes, further ones go to **continuations**: patterns of the
     /// same belief, whose ids start with `continued-`. Removing, restoring or erasing a pattern, or

@@ -1,8 +1,8 @@
 //! Finds the meaning of patterns that have lost their embedding.
 //!
 //! If one node deletes the last episode of a pattern, or erases it, while an engine on another adds
-//! an episode, that write survives without the description. Such a **remainder** would be a belief
-//! of its own, beside the one that the engine reports next.
+//! an episode, that write survives without the description. Damage can take an embedding too. Such
+//! a **remainder** would be a belief of its own, beside the one that the engine reports next.
 //!
 //! Only its episodes tell what a remainder is about, and topics can share episodes. It therefore
 //! takes a meaning only if a report cites all of its episodes under that meaning, and under no other.
@@ -10,7 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use consilience_crdt::model::{
-    Embedding, EpisodeId, Label, NewDescription, Observation, Part, Pattern, PatternId, Snapshot,
+    Embedding, EpisodeId, Label, NewDescription, Observation, Part, Pattern, PatternId, Quote,
+    Snapshot,
 };
 
 use crate::beliefs::{BeliefFilter, Groups};
@@ -48,10 +49,13 @@ impl Remainders<'_> {
             let can_take_over = !self.patterns.contains_key(&target)
                 && Part::of_continuation(&id).is_none()
                 && self.tombstones.active_position(&id).is_none();
-            let observation = match can_take_over.then(|| assigned.remove(&target)).flatten() {
+            let mut observation = match can_take_over.then(|| assigned.remove(&target)).flatten() {
                 Some(observation) => renamed(observation, &id),
                 None => description(&id, &meaning),
             };
+            if let Some(description) = &mut observation.description {
+                keep_stored_fields(description, &self.patterns[&id]);
+            }
             assigned.insert(id, observation);
         }
     }
@@ -91,7 +95,7 @@ impl Remainders<'_> {
         let erased = self.tombstones.erased();
         let stored = self.patterns.values().take_while(|_| !erased.is_empty());
         stored
-            .filter(|pattern| erased.is_automatic_without_description(pattern))
+            .filter(|pattern| erased.is_automatic_without_embedding(pattern))
             .filter_map(|pattern| Some(&**self.filter.get(self.patterns, &pattern.id)?))
     }
 
@@ -135,6 +139,19 @@ fn renamed(mut observation: Observation, id: &PatternId) -> Observation {
         description.label = Label::new(id.as_str()).ok();
     }
     observation
+}
+
+/// Keeps `description` from replacing what damage has left of the description of `stored`.
+fn keep_stored_fields(description: &mut NewDescription, stored: &Pattern) {
+    if stored.label.is_some() {
+        description.label.clone_from(&stored.label);
+    }
+    if stored.texts().any(|text| Quote::parse(text).is_none()) {
+        description.text = None;
+    }
+    if stored.metadata.is_some() {
+        description.metadata = None;
+    }
 }
 
 /// Returns an observation that gives the pattern `id` this `meaning`, and nothing else.

@@ -26,12 +26,12 @@ use super::network::{NetworkCall, NetworkRequest};
 use super::request::Effect::{self, Control, Read, Upkeep, Write};
 use super::request::{LONG, SHORT, call_enum, decode};
 use super::status::{Incarnations, QuickStatus, Status};
-use crate::deletion::{EngineWrites, Shows, SpaceErasure};
+use crate::deletion::{self, EngineWrites, Shows, SpaceErasure};
 use crate::erasure::{self, Erasure, Progress, Review};
 use crate::search::{PatternSelection, SearchHit};
 use crate::writer::{
     Changes, Cursor, Damage, DumpChanges, DumpEnd, DumpStart, Latencies, Loss, Page, PastChange,
-    ReadMode, Reported, Result, SpaceReplica, Writes,
+    ReadMode, Reported, Result, Writes,
 };
 
 /// See [`Call::Version`].
@@ -208,7 +208,7 @@ calls! {
     pull = Pull(space: SpaceName, response: Option<Response>) -> Next, Write, LONG, encode, Nothing
         => writer.load_step(&space, client, response)?;
     accept_loss = AcceptLoss(space: SpaceName) -> (), Write, LONG, encode, Nothing
-        => writer.run(&space, SpaceReplica::accept_loss)?;
+        => deletion::accept_loss(writer, &space)?;
     status = Status -> Status, Read, SHORT, encode, Nothing => local.status()?;
     verify = Verify -> Damage, Read, LONG, encode, Nothing => writer.verify()?;
     repair = Repair -> Damage, Write, LONG, encode, Nothing => writer.repair()?;

@@ -180,7 +180,8 @@ impl Maintenance<'_> {
     }
 
     /// Accepts the loss of a space's damaged data. Whatever can still be read is kept, such as the
-    /// episodes of a pattern that has lost its text.
+    /// episodes of a pattern that has lost its text. If an engine's pattern has lost its embedding,
+    /// removals and retractions find it by its episodes instead, even those of another topic.
     ///
     /// Sync with every peer and folder first, and load any backup. Afterwards the lost data counts
     /// as removed, and **a peer that still has it can lose it too.** A pattern that such a peer has

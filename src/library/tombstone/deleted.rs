@@ -209,20 +209,39 @@ impl Erased {
         self.append(&markers, nonce)
     }
 
-    /// Whether a pattern has only automatic writes and has lost its description. An engine's
-    /// concurrent write leaves such a pattern behind after an erasure, or after deletions have
-    /// emptied the pattern.
-    pub fn is_automatic_without_description(&self, pattern: &Pattern) -> bool {
-        !pattern.sources.has_manual_writes && self.has_lost_description(pattern)
+    /// Returns the updates that record that these patterns are about to lose their embedding.
+    pub fn record_lost_embeddings<'a>(
+        &self,
+        patterns: impl Iterator<Item = &'a PatternId>,
+        nonce: u64,
+    ) -> Result<Vec<Change>, Invalid> {
+        let markers = patterns.map(|id| Unsalted::Id(Marker::EmbeddingErased, id.as_str()));
+        self.append(&markers.collect_vec(), nonce)
     }
 
-    /// Whether an erasure or a deletion has left a pattern with no description other than a quote.
-    pub fn has_lost_description(&self, pattern: &Pattern) -> bool {
-        pattern.embedding.is_none()
-            && pattern.label.is_none()
+    /// Whether a pattern has only automatic writes and has lost its embedding. An engine's
+    /// concurrent write leaves such a pattern behind after an erasure, or after deletions have
+    /// emptied the pattern. So does an accepted loss.
+    pub fn is_automatic_without_embedding(&self, pattern: &Pattern) -> bool {
+        !pattern.sources.has_manual_writes && self.has_lost_embedding(pattern)
+    }
+
+    /// Whether an erasure, a deletion or an accepted loss has left a pattern without an embedding.
+    pub fn has_lost_embedding(&self, pattern: &Pattern) -> bool {
+        if pattern.embedding.is_some() {
+            return false;
+        }
+
+        let is_emptied = pattern.label.is_none()
             && pattern.metadata.is_none()
-            && pattern.texts().all(|text| Quote::parse(text).is_some())
-            && (self.had_episodes_deleted(&pattern.id) || self.had_embedding_erased(&pattern.id))
+            && pattern.texts().all(|text| Quote::parse(text).is_some());
+        if is_emptied {
+            return self.had_episodes_deleted(&pattern.id)
+                || self.had_embedding_erased(&pattern.id);
+        }
+        // Damage leaves the rest of the description. A pattern with manual writes does not count,
+        // because a user may have written it again after an erasure.
+        !pattern.sources.has_manual_writes && self.had_embedding_erased(&pattern.id)
     }
 
     /// Whether deletions have left a pattern with nothing but what engines derived from them. No

@@ -178,7 +178,7 @@ impl Erased {
         self.has_pattern(|sentinel| &sentinel.with_erased_embedding, pattern)
     }
 
-    /// Whether nothing was erased or deleted.
+    /// Whether nothing was erased or deleted, and no embedding was lost.
     pub fn is_empty(&self) -> bool {
         self.sentinels.is_empty()
     }

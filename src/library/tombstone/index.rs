@@ -339,7 +339,7 @@ impl TombstoneIndex {
             }
         }
 
-        if self.erased.is_automatic_without_description(pattern) {
+        if self.erased.is_automatic_without_embedding(pattern) {
             related.extend(self.related_by_evidence(pattern));
         }
         related

@@ -129,7 +129,7 @@ pub enum Marker<'a> {
     Hint(Hint),
     /// The salted digest of a pattern from which a deleted episode was retracted.
     EpisodesDeleted(Digest),
-    /// The salted digest of a pattern whose embedding was erased.
+    /// The salted digest of a pattern whose embedding was erased, or lost to damage.
     EmbeddingErased(Digest),
     /// The space has deleted episodes.
     HasDeletions,

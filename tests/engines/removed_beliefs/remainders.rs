@@ -1,6 +1,10 @@
-//! A report gives a pattern back the embedding that a concurrent deletion has taken.
+//! A report gives a pattern back the embedding that a concurrent deletion or damage has taken.
 
-use consilience::Observation;
+use std::fs;
+use std::time::Duration;
+
+use consilience::{Observation, Store};
+use tempfile::TempDir;
 
 use super::{Node, rain};
 
@@ -84,4 +88,66 @@ fn a_pattern_that_never_had_an_embedding_gets_none() {
     b.space.cite("p", ["2"]).unwrap();
     b.report([rain("r", 1..8)]);
     assert_eq!(b.beliefs(), [7, 2, 1]);
+}
+
+/// Returns a node whose pattern `p` has the episodes 1 and 2, a label and a text. Its embedding was
+/// damaged, and the node has accepted that loss.
+fn after_accepted_loss() -> (TempDir, Node) {
+    let directory = tempfile::tempdir().unwrap();
+    let open = || Store::open(directory.path()).unwrap();
+    let damaged = 0.501_234_f32;
+    let observation = rain("p", 1..3).embedding("drizzle", &[1.0, damaged]);
+    let node = Node::in_store(open(), true);
+    node.report([observation.clone()]);
+    // A later event keeps the text out of the damaged record.
+    node.report([observation.text("it drizzles")]);
+    drop(node);
+
+    for file in fs::read_dir(directory.path().join("log")).unwrap() {
+        let path = file.unwrap().path();
+        let mut bytes = fs::read(&path).unwrap();
+        if let Some(at) = bytes
+            .windows(4)
+            .position(|each| each == damaged.to_le_bytes())
+        {
+            bytes[at] ^= 1;
+            fs::write(path, bytes).unwrap();
+        }
+    }
+
+    let store = open();
+    assert_eq!(store.maintenance().repair().unwrap().lost.len(), 1);
+    store.maintenance().accept_loss("s").unwrap();
+    let node = Node::in_store(store, true);
+    assert!(!has_embedding(&node));
+    (directory, node)
+}
+
+#[test]
+fn healing_after_an_accepted_loss_keeps_the_label_and_the_text() {
+    for has_similar_pattern in [false, true] {
+        let (_directory, node) = after_accepted_loss();
+        if has_similar_pattern {
+            node.report([rain("q", 5..6)]);
+        }
+        node.report([rain("r", 1..4).text("it rains")]);
+
+        let healed = node.space.get("p").unwrap().unwrap();
+        assert!(healed.embedding.is_some());
+        assert_eq!(healed.label.unwrap().as_str(), "drizzle");
+        assert_eq!(healed.text.unwrap().as_str(), "it drizzles");
+    }
+}
+
+#[test]
+fn a_note_under_an_erased_id_is_not_taken_to_have_lost_an_embedding() {
+    let node = Node::new(true);
+    node.report([rain("p", 0..2)]);
+    node.space.erase(["p"], Duration::ZERO).unwrap();
+    let manual = Observation::new("p").episodes(["9"]).text("a note");
+    node.space.observe(manual).unwrap();
+    node.space.remove("p").unwrap();
+
+    node.report([snow(&["9"])]);
+    assert_eq!(node.beliefs(), [1]);
 }

@@ -77,7 +77,7 @@ impl Cluster {
             .filter(|belief| belief.embedding().is_empty())
         {
             let is_remainder = matches!(space.get(belief.id())?, Some(pattern)
-                if erased.is_automatic_without_description(&pattern));
+                if erased.is_automatic_without_embedding(&pattern));
             assert!(
                 !(is_remainder && belief.episodes().all(is_admitted)),
                 "{node}: a report has not healed a belief\n{beliefs:?}"

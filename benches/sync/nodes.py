@@ -32,6 +32,8 @@ FIRST_PORT = 4747
 PAUSE_SECONDS = 2
 # A write that has not reached all nodes after this time fails the run.
 TIMEOUT_SECONDS = 120
+# So does a node that has not learned of all others after this time.
+MEMBERS_TIMEOUT_SECONDS = 1800
 
 
 def cpu_seconds(process: Process) -> float:
@@ -56,13 +58,23 @@ def measure_idle(nodes: list[Process], duration: float) -> Figures:
     }
 
 
-def check_members(stores: list[Path]) -> None:
-    """Exit unless every node knows all the others."""
-    others = len(stores) - 1
-    for store in stores:
+def measure_members(stores: list[Path]) -> Figures:
+    """Wait until every node knows all the others. Relayed heartbeats can take minutes for that."""
+
+    def unknown(store: Path) -> int:
         known = len(subprocess.check_output(command(store, "--json", "peers")).splitlines())
-        if known != others:
-            raise SystemExit(f"{store.name} knows {known} of the {others} other nodes")
+        return len(stores) - 1 - known
+
+    start = time.monotonic()
+    behind = {store: count for store in stores if (count := unknown(store))}
+    most, waited = max(behind.values(), default=0), 0.0
+    while behind:
+        if waited > MEMBERS_TIMEOUT_SECONDS:
+            raise SystemExit(f"{len(behind)} of {len(stores)} nodes do not know all others")
+        time.sleep(PAUSE_SECONDS)
+        behind = {store: count for store in behind if (count := unknown(store))}
+        waited = time.monotonic() - start
+    return {"most members that a node does not know yet": most, "until all know all, s": waited}
 
 
 def create_space(stores: list[Path]) -> None:
@@ -142,8 +154,7 @@ def measure(count: int, settle: float, idle: float, writes: int) -> Figures:
             nodes.append(stack.enter_context(serve(store, *key, f"--peer=127.0.0.1:{FIRST_PORT}")))
         time.sleep(settle)
 
-        figures = measure_idle(nodes, idle)
-        check_members(stores)
+        figures = measure_idle(nodes, idle) | measure_members(stores)
         return figures | measure_writes(stores, writes)
 
 

@@ -29,14 +29,18 @@ const RUNBOOKS: &str = include_str!("../../../docs/operations/runbooks.md");
 const MANUAL: &str = include_str!("../../../docs/operations/monitoring.md");
 
 /// Each scenario gets a node, which is scraped, and a second one that can be its peer.
-const SCENARIOS: [fn(&Node, &Node); 7] = [
-    failing_remote,
-    damaged_log,
-    full_disk,
-    slow_disk,
-    missing_peer,
-    outdated_peer,
-    many_spaces,
+type Scenario = fn(&Node, &Node);
+
+/// The scenarios, with the seconds between two scrapes of their node. That is also the timeout of a
+/// scrape. The full page of `many_spaces` has 160,000 series, and gets Prometheus's default.
+const SCENARIOS: [(Scenario, u32); 7] = [
+    (failing_remote, 1),
+    (damaged_log, 1),
+    (full_disk, 1),
+    (slow_disk, 1),
+    (missing_peer, 1),
+    (outdated_peer, 1),
+    (many_spaces, 10),
 ];
 
 /// Returns the values of a key in a YAML text.
@@ -81,7 +85,7 @@ fn each_alert_fires_and_clears_on_both_pages() {
 
 fn run_scenarios(prometheus: &Prometheus) {
     scope(|scope| {
-        for (index, scenario) in SCENARIOS.into_iter().enumerate() {
+        for (index, (scenario, _)) in SCENARIOS.into_iter().enumerate() {
             let [node, peer] =
                 [index, SCENARIOS.len() + index].map(|number| Node { prometheus, number });
             scope.spawn(move || scenario(&node, &peer));
@@ -323,12 +327,12 @@ impl Node<'_> {
         until(alert, || self.is_firing(alert));
     }
 
-    /// Waits until the node has been scraped, and free of alerts, for several evaluations.
+    /// Waits until the node has been scraped, and free of alerts, for several scrapes.
     fn has_no_alerts(&self) {
-        let node = self.selector();
-        let query = format!(
-            "sum_over_time(up{{{node}}}[4s]) >= 3 unless on () count_over_time(ALERTS{{{node}}}[4s])"
-        );
+        let (_, interval) = SCENARIOS[self.number];
+        let range = format!("{{{}}}[{}s]", self.selector(), 4 * interval);
+        let query =
+            format!("sum_over_time(up{range}) >= 3 unless on () count_over_time(ALERTS{range})");
         until(&query, || self.prometheus.finds(&query));
     }
 }
@@ -344,17 +348,21 @@ impl Prometheus {
     /// Starts with the configuration in the manual, but scrapes `page`.
     fn start(page: &str) -> Self {
         assert_installed("prometheus");
-        let targets = (0..SCENARIOS.len()).map(http_address).join(", ");
+        let target = |(number, (_, seconds))| {
+            let labels = format!("__scrape_interval__: {seconds}s, __scrape_timeout__: {seconds}s");
+            let address = http_address(number);
+            format!("{{ targets: ['{address}'], labels: {{ {labels} }} }}")
+        };
+        let targets = SCENARIOS.into_iter().enumerate().map(target).join(", ");
         let config = MANUAL
             .split("```")
             .find_map(|block| block.strip_prefix("yaml\n"))
             .unwrap();
-        let (config, _) = config.split_once("targets:").unwrap();
+        let (config, _) = config.split_once("static_configs:").unwrap();
         assert!(config.contains("/metrics/summary"));
         let config = config.replace("/metrics/summary", page);
-        let config = format!(
-            "{config}targets: [{targets}]\nglobal: {{ scrape_interval: 1s, evaluation_interval: 1s }}"
-        );
+        let config =
+            format!("{config}static_configs: [{targets}]\nglobal: {{ evaluation_interval: 1s }}");
         let rules = RULES
             .lines()
             .filter(|line| !line.contains(" for: "))

@@ -184,7 +184,7 @@ fn the_trash_lists_and_restores_what_was_put_into_it() {
     assert!(trash.restore("tea").unwrap() && !trash.restore("missing").unwrap());
     let restored = space.get("tea").unwrap().unwrap();
     assert_eq!(restored.text.unwrap(), "Likes tea.");
-    assert!(trash.list().unwrap().is_empty());
+    assert_eq!(trash.list().unwrap(), []);
 }
 
 #[test]

@@ -304,7 +304,10 @@ pub fn log(input: &[u8]) {
     let roots = node.roots();
     if node.rewrite_log().is_ok() {
         assert_eq!(node.roots(), roots);
-        assert!(node.disk.lock().unwrap().log().verify().unwrap().is_empty());
+        assert_eq!(
+            node.disk.lock().unwrap().log().verify().unwrap(),
+            [] as [u64; 0]
+        );
         node.check();
     }
 }

@@ -3,6 +3,7 @@
 
 mod api;
 #[allow(deprecated)]
+#[expect(clippy::assert_is_empty, reason = "these tests are never edited")]
 mod compatible;
 mod durability;
 mod engines;

@@ -381,7 +381,7 @@ fn a_failed_join_lists_each_address_and_changes_nothing() {
     b.fails_to_join(&c.cluster().invite(&[&a.address()]).unwrap());
 
     assert_eq!(files(), before);
-    assert!(b.cluster().peers().unwrap().is_empty());
+    assert_eq!(b.cluster().peers().unwrap(), []);
 
     b.join(&a);
     let error = b.cluster().join(&c.ticket()).unwrap_err();
@@ -504,7 +504,7 @@ fn a_stopped_peer_is_unreachable_until_it_is_forgotten() {
     assert!(status().failure.is_some());
 
     assert!(a.cluster().forget(&stopped_id).unwrap());
-    assert!(a.cluster().peers().unwrap().is_empty());
+    assert_eq!(a.cluster().peers().unwrap(), []);
     assert!(!a.cluster().forget(&stopped_id).unwrap());
 }
 
@@ -523,7 +523,7 @@ fn a_non_member_receives_24_random_bytes() {
         let _ = socket.read_to_end(&mut received);
         assert_eq!(received.len(), 24, "after {length} bytes");
     }
-    assert!(a.cluster().peers().unwrap().is_empty());
+    assert_eq!(a.cluster().peers().unwrap(), []);
 }
 
 #[test]

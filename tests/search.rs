@@ -158,7 +158,10 @@ fn search_stays_current_while_another_space_is_busy() {
     let store = Store::in_memory().unwrap();
     let busy = store.space("busy").unwrap();
     let space = store.space("quiet").unwrap();
-    assert!(space.query().citing("new").ids().unwrap().is_empty());
+    assert_eq!(
+        space.query().citing("new").ids().unwrap(),
+        [] as [consilience::PatternId; 0]
+    );
 
     busy.observe_all((0..1_500).map(|n| Observation::new(n.to_string()).episodes(["e"])))
         .unwrap();
@@ -472,15 +475,7 @@ fn no_file_contains_erased_words() {
     space.remove("secret").unwrap();
     store.maintenance().compact().unwrap();
     assert_eq!(files_with_secret(), 0);
-    assert!(
-        space
-            .query()
-            .text("waterfall")
-            .limit(5)
-            .run()
-            .unwrap()
-            .is_empty()
-    );
+    assert_eq!(space.query().text("waterfall").limit(5).run().unwrap(), []);
 
     drop((space, store));
     assert_eq!(files_with_secret(), 0);

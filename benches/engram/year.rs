@@ -26,7 +26,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const MONTHS: u32 = 12;
 const DAYS_PER_MONTH: u32 = 30;
-const INTERVAL: Duration = Duration::from_secs(5 * 60);
+const INTERVAL: Duration = Duration::from_mins(5);
 const RUNS_PER_DAY: u32 = 24 * 12;
 const EPISODES_PER_RUN: u32 = 3;
 const BELIEFS: usize = 20;

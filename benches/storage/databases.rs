@@ -14,7 +14,7 @@ use std::thread;
 use benches::{directory_size, random_vector, seconds};
 use consilience::{Observation, Space, Store};
 use fastrand::Rng;
-use redb::TableDefinition;
+use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 use rusqlite::Connection;
 use serde_bytes::ByteBuf;
 

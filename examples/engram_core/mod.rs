@@ -27,7 +27,7 @@ impl From<SystemTime> for DateTime {
 
 impl From<DateTime> for SystemTime {
     fn from(time: DateTime) -> Self {
-        time.0.into()
+        time.0.try_into().unwrap_or(Self::UNIX_EPOCH)
     }
 }
 

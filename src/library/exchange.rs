@@ -72,7 +72,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// All spaces are exchanged this often, even without changes, so that obsolete files are deleted.
 const IDLE_INTERVAL: Duration = Duration::from_secs(300);
 /// How often a running exchanger replaces the files of absent nodes that may hold erased data.
-const REPLACE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const REPLACE_INTERVAL: Duration = Duration::from_hours(24);
 /// The upper limit of the exponential backoff after an error.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// How long shutdown waits for the final exchange. Bounded because a network drive can hang.

@@ -598,7 +598,7 @@ mod tests {
         assert_eq!(state.problems().len(), 1);
 
         state.update(Ok(distant()));
-        assert!(state.problems().is_empty());
+        assert_eq!(state.problems(), [] as [String; 0]);
         assert!(
             metrics::text(&state.last, &Spaces::default(), Page::Full, true, false)
                 .contains(r#"state="alive"} 1"#)
@@ -606,7 +606,7 @@ mod tests {
 
         // The peer becomes a neighbor, and is briefly behind.
         state.update(Ok(reading(&json!({ "Behind": { "events": 3 } }))));
-        assert!(state.problems().is_empty());
+        assert_eq!(state.problems(), [] as [String; 0]);
     }
 
     #[test]
@@ -760,7 +760,7 @@ mod tests {
             };
             State::new(String::new(), reading, None).problems()
         };
-        assert!(problems(3 * SPACES_MAX + 10).is_empty());
+        assert_eq!(problems(3 * SPACES_MAX + 10), [] as [String; 0]);
         assert!(problems(usize::from(u16::MAX) - 5000)[0].contains("limit of 20000 spaces"));
     }
 

@@ -47,6 +47,7 @@
 
 #![deny(missing_debug_implementations)]
 
+mod compat;
 mod error;
 mod facts;
 mod graph;
@@ -57,6 +58,8 @@ mod search;
 pub mod support;
 mod sync;
 
+#[allow(deprecated)]
+pub use compat::date;
 pub use error::{Error, ErrorKind, Result};
 pub use facts::copy::{Copied, CopyMode, FactCopy};
 pub use facts::import::follow::{Follower, Following};
@@ -71,7 +74,7 @@ pub use graph::deleter::COMMAND_LINE;
 pub use graph::group::fact_key;
 pub use graph::pattern::{Kind, Relation, entity_name, is_statement, statement, text};
 pub use graph::pins::Pins;
-pub use graph::provenance::date;
+pub use graph::provenance::fact_date;
 #[doc(hidden)] // for the command line
 pub use graph::refusal::{Content, refused_secret};
 pub use graph::secrets::{correction_warning, find_secret, secret_warning};

@@ -125,7 +125,8 @@ impl Observation {
     }
 
     #[classmethod]
-    fn _from_bytes(_: &Bound<PyType>, bytes: &[u8]) -> PyResult<Self> {
+    #[pyo3(name = "_from_bytes")]
+    fn from_bytes(_: &Bound<PyType>, bytes: &[u8]) -> PyResult<Self> {
         let (pattern, observation) = unpickle(bytes)?;
         Ok(Self {
             pattern,

@@ -171,7 +171,8 @@ impl Pattern {
     }
 
     #[classmethod]
-    fn _from_bytes(_: &Bound<PyType>, bytes: &[u8]) -> PyResult<Self> {
+    #[pyo3(name = "_from_bytes")]
+    fn from_bytes(_: &Bound<PyType>, bytes: &[u8]) -> PyResult<Self> {
         unpickle::<consilience::Pattern>(bytes).map(Self::from)
     }
 }

@@ -248,7 +248,7 @@ impl Store {
         wait(move || match home {
             Some(home) => home
                 .join::<MemoryError>(&ticket, &options, || Ok(()))
-                .map(|joined| joined.issuer.map(|issuer| issuer.peer).unwrap_or_default()),
+                .map(|joined| joined.issuer.map_or_default(|issuer| issuer.peer)),
             None if leave => Ok(store.cluster().leave_and_join(&ticket)?.peer),
             None => Ok(store.cluster().join(&ticket)?.peer),
         })

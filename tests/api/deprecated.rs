@@ -87,7 +87,7 @@ fn a_forgotten_pattern_is_listed_held_back_and_brought_back() {
     assert_eq!(space.forgotten().unwrap()[0].by, "ada");
 
     let report = space.feed("engine").unwrap().report([tea("2")]);
-    assert!(report.unwrap().refused.is_empty());
+    assert_eq!(report.unwrap().refused, []);
     assert_eq!(space.held_back().unwrap()[0].pattern, "tea");
 
     assert!(space.bring_back("tea").unwrap());

@@ -13,7 +13,7 @@ fn json_filters_compare_by_type_and_value() {
         "$price": 5, "nested": {"a": 1},
     });
     let observation = Observation::new("p").confidence(0.5).metadata(&metadata);
-    let noon = UNIX_EPOCH + Duration::from_secs(12 * 3600);
+    let noon = UNIX_EPOCH + Duration::from_hours(12);
     space.observe(observation.at(noon)).unwrap();
 
     for (text, expected) in [

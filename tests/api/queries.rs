@@ -189,8 +189,11 @@ fn blank_criteria_do_not_list_the_whole_space() {
 
     assert_eq!(space.query().ids().unwrap(), ["a", "b"]);
     assert_eq!(hit_ids(&space.query().limit(1).run().unwrap()), ["a"]);
-    assert!(space.query().text(" ").run().unwrap().is_empty());
-    assert!(space.query().vector(&[]).ids().unwrap().is_empty());
+    assert_eq!(space.query().text(" ").run().unwrap(), []);
+    assert_eq!(
+        space.query().vector(&[]).ids().unwrap(),
+        [] as [consilience::PatternId; 0]
+    );
 
     let citing_both = space.query().text(" ").citing("e1").citing("e2");
     assert_eq!(citing_both.ids().unwrap(), ["b"]);

@@ -89,14 +89,9 @@ fn a_manual_write_reads_neither_a_large_pattern_nor_its_tombstone() {
         // The tombstone still records a retraction.
         assert!(space.retract("p", ["episode-8"]).unwrap());
         let run = [Observation::new("p").episodes(episodes(7..9))];
-        assert!(
-            space
-                .feed("engine")
-                .unwrap()
-                .report(run)
-                .unwrap()
-                .refused
-                .is_empty()
+        assert_eq!(
+            space.feed("engine").unwrap().report(run).unwrap().refused,
+            []
         );
         assert_eq!(space.get("p").unwrap().unwrap().episodes.len(), size - 1);
         cost

@@ -117,7 +117,7 @@ fn serving_and_watching_every_space_is_linear_in_the_spaces() {
                 let events = writer.run(&space(number), |replica| {
                     replica.events_since(&Versions::new())
                 });
-                assert!(!events.unwrap().unwrap().is_empty());
+                assert_ne!(events.unwrap().unwrap(), [] as [u8; 0]);
             }
         });
         counts.reads

@@ -149,9 +149,9 @@ fn a_clone_does_not_claim_concurrent_writes_of_the_other_clone() {
         copy.apply(&event).unwrap();
     }
 
-    assert!(
+    assert_eq!(
         copy.separate(ReplicaId(1), ReplicaId(2), &in_common)
-            .unwrap()
-            .is_empty()
+            .unwrap(),
+        []
     );
 }

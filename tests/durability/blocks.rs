@@ -99,7 +99,7 @@ impl Node {
             let key = model.key(&id);
             let expected = model.entries(&id)?;
             let stored = reader.pattern(0, &key, Detail::Entries)?;
-            if stored.map(|stored| stored.entries).unwrap_or_default() != expected {
+            if stored.map_or_default(|stored| stored.entries) != expected {
                 return Err(format!("{id} has other entries").into());
             }
             if let Some(head) = reader.head(0, &key)? {
@@ -394,12 +394,12 @@ fn a_fork_that_deletes_all_blocks_of_a_pattern_survives_a_power_cut_after_every_
     history.write(&Change::Retract(id, retracted), false)?;
     history.node.commit();
     history.node.index.sync()?;
-    assert!(!history.node.blocks().is_empty());
+    assert_ne!(history.node.blocks(), []);
 
     // The fork rewrites the pattern, which now fits in one row.
     history.fork()?;
     history.cut_power_after_every_row()?;
-    assert!(history.node.blocks().is_empty());
+    assert_eq!(history.node.blocks(), []);
     Ok(())
 }
 

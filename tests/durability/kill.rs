@@ -45,7 +45,7 @@ fn write_forever(folder: &str) {
     let store = Store::open(folder).unwrap();
     let space = store.space("default").unwrap();
     let mut random = Random::new(variable(CHILD_SEED).unwrap());
-    for number in count(&space).. {
+    for number in count(&space)..usize::MAX {
         write(&space, number, 1_000 + number % 1_000).unwrap();
         println!("\ndurable {number}");
         if random.percent(1) {
@@ -61,7 +61,7 @@ fn write_batches_forever(folder: &str) {
     let space = store.space("default").unwrap();
     let writer = store.writer().unwrap();
     let index = || writer.reader().index();
-    for number in space.len().unwrap() / BULK_PATTERNS.. {
+    for number in space.len().unwrap() / BULK_PATTERNS..usize::MAX {
         let write_backs = index().write_backs();
 
         // Add patterns, and overwrite those of the previous batch.

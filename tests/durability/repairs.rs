@@ -286,7 +286,7 @@ fn a_backup_restores_the_text_of_a_pattern_that_has_changed_since() {
     delete_path(&log_files(directory.path())[0]);
 
     let store = Store::open(&directory).unwrap();
-    assert!(!store.maintenance().repair().unwrap().lost.is_empty());
+    assert_ne!(store.maintenance().repair().unwrap().lost, []);
     let space = store.space("space").unwrap();
     space.cite("0", ["after"]).unwrap();
     space

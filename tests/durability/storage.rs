@@ -575,15 +575,9 @@ fn a_bit_flip_in_the_log_loses_at_most_one_record() {
             "byte {offset}"
         );
         store.replica.rewrite_log().unwrap();
-        assert!(
-            store
-                .disk
-                .lock()
-                .unwrap()
-                .log()
-                .verify()
-                .unwrap()
-                .is_empty()
+        assert_eq!(
+            store.disk.lock().unwrap().log().verify().unwrap(),
+            [] as [u64; 0]
         );
         assert!(
             store.replica.lost().len() <= 1,

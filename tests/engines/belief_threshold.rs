@@ -57,7 +57,7 @@ fn feed(space: &Space) -> Feed {
 }
 
 fn report(feed: &Feed, observations: impl IntoIterator<Item = Observation>) {
-    assert!(feed.report(observations).unwrap().refused.is_empty());
+    assert_eq!(feed.report(observations).unwrap().refused, []);
 }
 
 fn tombstones(space: &Space) -> Space {

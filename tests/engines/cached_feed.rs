@@ -31,7 +31,7 @@ fn pattern(id: &str, episodes: &str, embedding: [f32; 3]) -> Observation {
 }
 
 fn store_run(engine: &Engine, run: &[Observation]) {
-    assert!(engine.report(run.to_vec(), 1).unwrap().refused.is_empty());
+    assert_eq!(engine.report(run.to_vec(), 1).unwrap().refused, []);
 }
 
 fn fail_run(engine: &Engine, run: &[Observation]) {

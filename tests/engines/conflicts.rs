@@ -67,7 +67,7 @@ fn check(api: Api, conflict: Conflict, second_id: &str, seed: u64) {
                     .unwrap()
                     .report(run),
             };
-            assert!(report.unwrap().refused.is_empty());
+            assert_eq!(report.unwrap().refused, []);
         }
         let earlier_ids = [0, 1].map(|node| tenants[node].beliefs()[0].id().to_owned());
         exchange(&nodes);

@@ -51,7 +51,7 @@ fn a_quote_disappears_with_its_episode_and_the_next_report_supplies_another() {
 
     delete(&space, "first");
     assert_eq!(text(&space), None);
-    assert!(space.query().text("first").run().unwrap().is_empty());
+    assert_eq!(space.query().text("first").run().unwrap(), []);
     assert_eq!(report(&space, &run).changed, 1);
     assert_eq!(text(&space).unwrap(), "words of second");
 
@@ -138,7 +138,7 @@ fn continued_belief() -> (Space, Vec<String>) {
         observation.text("wet").vector(&[1.0, 0.0])
     };
     for count in [1, episodes.len()] {
-        assert!(report(&space, &[found(count)]).refused.is_empty());
+        assert_eq!(report(&space, &[found(count)]).refused, []);
     }
     assert_eq!(space.len().unwrap(), 2);
     (space, episodes)

@@ -15,8 +15,11 @@ use serde_json::{Value, json};
 
 use crate::support::{child, pull, tenant};
 
+#[expect(clippy::map_unwrap_or, reason = "this copy is never edited")]
 mod adapter_02e208a9;
+#[expect(clippy::map_unwrap_or, reason = "this copy is never edited")]
 mod adapter_2de6791d;
+#[expect(clippy::map_unwrap_or, reason = "this copy is never edited")]
 mod adapter_ed8b0d28;
 #[allow(dead_code)] // Its `main` runs elsewhere.
 #[path = "../../examples/engram_adapter.rs"]

@@ -91,7 +91,7 @@ fn an_open_store_expires_text_automatically() {
     forget_days_ago(&store, "s", "recent", 89, None);
     store.close();
     // The last sweep was 8 days ago.
-    let read_at = milliseconds(SystemTime::now() - Duration::from_secs(8 * 24 * 3600));
+    let read_at = milliseconds(SystemTime::now() - Duration::from_hours(192));
     fs::write(directory.path().join("clock"), format!("0 {read_at}\n")).unwrap();
 
     let store = Store::open(directory.path()).unwrap();
@@ -121,7 +121,7 @@ fn expired_text_is_not_restored_before_a_sweep_has_run() {
     let space = store.space("s").unwrap();
     assert!(!space.trash().restore("old").unwrap());
     assert_eq!(space.get("old").unwrap(), None);
-    assert!(space.trash().list().unwrap().is_empty());
+    assert_eq!(space.trash().list().unwrap(), []);
 }
 
 #[test]

@@ -272,7 +272,7 @@ fn the_erasure_of_a_tenant_binds_an_engine_that_has_not_reported_yet() {
     let host = host(&store);
     let tenant = host.tenant("s").unwrap();
     let run = [Observation::new("rain").episodes(["ep-2"]).vector(&[1.0])];
-    let yesterday = SystemTime::now() - Duration::from_secs(24 * 3600);
+    let yesterday = SystemTime::now() - Duration::from_hours(24);
     let report = tenant.report(run, |_| Some((yesterday, String::new())));
     assert_eq!(report.unwrap().changed, 0);
     assert!(tenant.beliefs().is_empty());

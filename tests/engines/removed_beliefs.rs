@@ -252,7 +252,7 @@ fn a_pattern_that_returns_under_another_id_is_no_longer_listed() {
             node.report([rain("q", 0..5)]);
             assert_eq!(node.space.inspect().ids().unwrap(), ["q"]);
         }
-        assert!(node.suppressed().is_empty());
+        assert_eq!(node.suppressed(), [] as [[usize; 2]; 0]);
     }
 }
 
@@ -272,7 +272,7 @@ fn kept_text_stays_in_the_trash_until_its_own_id_returns() {
                 assert!(trash.restore("p").unwrap());
                 let restored = node.space.get("p").unwrap().unwrap();
                 assert_eq!(restored.text.unwrap(), "Likes rain.");
-                assert!(trash.list().unwrap().is_empty());
+                assert_eq!(trash.list().unwrap(), []);
             }
         }
     }
@@ -430,7 +430,7 @@ fn simulate(seed: u64) {
             (2, _) => pull(&node.tombstones, &other.tombstones),
             _ => {
                 let memory = &mut memories[number];
-                informed.extend(Some(memory.end).filter(|_| has_tombstone(node)));
+                informed.extend(has_tombstone(node).then_some(memory.end));
                 memory.end += 1;
                 node.report([rain(&format!("{memory:?}"), memory.clone())]);
             }

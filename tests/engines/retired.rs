@@ -87,7 +87,7 @@ fn erasing_the_history_of_a_space_or_the_settings_names_no_pattern() {
     for (here, there) in here.iter().zip(&there) {
         let nodes = here.erase_with_history(["p"], timeout).unwrap();
         assert!(nodes.len() == 2 && nodes.iter().all(|node| node.is_done));
-        assert!(there.inspect().history("p").unwrap().is_empty());
+        assert_eq!(there.inspect().history("p").unwrap(), []);
     }
 
     let requests = stores[1].erasures().unwrap();

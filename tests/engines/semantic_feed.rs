@@ -100,8 +100,8 @@ fn nodes_that_learn_independently_for_a_week_converge_on_the_same_beliefs() {
     for day in 0..DAYS {
         for run in 0..RUNS {
             for (number, node) in nodes.iter_mut().enumerate() {
-                for topic in 0..TOPICS {
-                    node.memory[topic].insert(format!("{topic}-{number}-{day}-{run}"));
+                for (topic, episodes) in node.memory.iter_mut().enumerate() {
+                    episodes.insert(format!("{topic}-{number}-{day}-{run}"));
                 }
                 node.run(&mut random, &mut reported);
             }
@@ -181,8 +181,8 @@ fn simulate_manual_edits(seed: u64) {
         let is_offline = random.below(3) == 0;
         for run in 0..RUNS {
             for (number, node) in nodes.iter_mut().enumerate() {
-                for topic in 0..TOPICS {
-                    node.memory[topic].insert(format!("{topic}-{number}-{day}-{run}"));
+                for (topic, episodes) in node.memory.iter_mut().enumerate() {
+                    episodes.insert(format!("{topic}-{number}-{day}-{run}"));
                 }
                 node.run(&mut random, &mut reported);
             }
@@ -516,7 +516,7 @@ fn any_engine_retracts_the_writes_of_an_engine_that_is_gone() {
         1
     );
     assert_eq!(nodes[0].space.get("p").unwrap().unwrap().episodes.len(), 6);
-    assert!(nodes[0].space.trash().suppressed().unwrap().is_empty());
+    assert_eq!(nodes[0].space.trash().suppressed().unwrap(), []);
 }
 
 #[test]

@@ -104,7 +104,7 @@ fn a_search_returns_each_visible_belief_once() {
     assert_eq!(texts(a.query().vector(&[1.0, 0.1])), both);
     assert_eq!(texts(a.query().text("rain").vector(&[1.0, 1.0])), both);
     assert_eq!(texts(a.query().citing("sun-b")), both[1..]);
-    assert!(texts(a.query().text("fog")).is_empty());
+    assert_eq!(texts(a.query().text("fog")), [] as [String; 0]);
     assert!(a.query().vector(&[f32::NAN, 0.0]).beliefs().is_err());
 }
 
@@ -114,7 +114,7 @@ fn a_belief_is_as_recent_as_its_latest_episode() {
     let feed = space.feed("engine").unwrap().by_meaning().unwrap();
     let mut run = Vec::new();
     for day in 1..5 {
-        let time = SystemTime::UNIX_EPOCH + day * Duration::from_secs(24 * 3600);
+        let time = SystemTime::UNIX_EPOCH + day * Duration::from_hours(24);
         let id = day.to_string();
         run.push(
             found(&id, &id, [1.0, 0.0])
@@ -149,7 +149,7 @@ fn a_repeated_report_is_matched_again_after_its_pattern_has_changed_meaning() {
 fn a_search_follows_the_time_and_the_text_of_a_large_pattern() {
     let space = space();
     let feed = space.feed("engine").unwrap().by_meaning().unwrap();
-    let day = |number: u32| SystemTime::UNIX_EPOCH + number * Duration::from_secs(24 * 3600);
+    let day = |number: u32| SystemTime::UNIX_EPOCH + number * Duration::from_hours(24);
     for today in 1..5 {
         let episodes = (0..150 * today).map(|number| number.to_string());
         let report = found("p", "e", [1.0, 0.0])

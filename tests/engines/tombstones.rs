@@ -295,7 +295,7 @@ impl Engine {
 
     fn report(&self) -> usize {
         let report = self.feed.report(self.known.values().cloned()).unwrap();
-        assert!(report.refused.is_empty());
+        assert_eq!(report.refused, []);
         report.changed
     }
 }
@@ -493,7 +493,7 @@ fn a_forgotten_pattern_can_be_restored() {
 
     // `remove` keeps no text in the tombstone, even if an earlier `forget` did.
     here.remove("tea").unwrap();
-    assert!(here.trash().list().unwrap().is_empty());
+    assert_eq!(here.trash().list().unwrap(), []);
     let tombstone = spaces(&stores[0])[1].get("tea").unwrap().unwrap();
     assert_eq!((tombstone.text, tombstone.label), (None, None));
 }
@@ -522,7 +522,7 @@ fn restoring_does_not_overwrite_a_concurrent_correction() {
 
     sync(&stores[0], &stores[1]);
     for space in [&here, &there] {
-        assert!(space.trash().list().unwrap().is_empty());
+        assert_eq!(space.trash().list().unwrap(), []);
         space.trash().restore("dentist").unwrap();
         assert_eq!(
             space.get("dentist").unwrap().unwrap().text.unwrap(),

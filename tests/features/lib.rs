@@ -1,1 +1,3 @@
 //! Has no code: see `Cargo.toml`.
+
+use consilience as _;

@@ -147,7 +147,7 @@ fn a_name_may_resolve_late_and_to_several_nodes() {
             .unwrap();
         Node(store)
     });
-    assert!(nodes[0].cluster().peers().unwrap().is_empty());
+    assert_eq!(nodes[0].cluster().peers().unwrap(), []);
 
     fs::write(hosts, "127.0.0.2 all.test\n127.0.0.3 all.test\n").unwrap();
     until("the nodes are connected", || are_connected(&nodes));
@@ -445,7 +445,7 @@ fn an_in_memory_node_keeps_its_id_and_paused_spaces_when_it_leaves_and_invites()
     a.write("default", "tea");
     a.cluster().pause_space("private").unwrap();
     a.cluster().leave().unwrap();
-    assert!(a.cluster().addresses().unwrap().is_empty());
+    assert_eq!(a.cluster().addresses().unwrap(), [] as [String; 0]);
 
     b.join(&a);
     b.cluster().wait(LIMIT).unwrap();
@@ -493,7 +493,7 @@ fn connecting_after_a_leave_opens_the_port() {
     let node = new(config());
     node.cluster().leave().unwrap();
     node.cluster().connect(config()).unwrap();
-    assert!(!node.cluster().addresses().unwrap().is_empty());
+    assert_ne!(node.cluster().addresses().unwrap(), [] as [String; 0]);
 }
 
 #[test]
@@ -583,7 +583,7 @@ fn a_server_that_has_lost_its_store_serves_no_beliefs_until_its_first_sync() {
     let served = |node: &Node| {
         let feed = node.space("s").unwrap().feed("engine").unwrap();
         let feed = CachedFeed::summarizing(feed, |belief| Some(belief.pattern.id.to_string()));
-        assert!(feed.report(run.clone(), ()).unwrap().refused.is_empty());
+        assert_eq!(feed.report(run.clone(), ()).unwrap().refused, []);
         feed.snapshot().beliefs.to_vec()
     };
     let nodes = servers.start_connected([0, 1]);
@@ -594,7 +594,7 @@ fn a_server_that_has_lost_its_store_serves_no_beliefs_until_its_first_sync() {
 
     for _restart in 0..2 {
         let lost = servers.start(1);
-        assert!(served(&lost).is_empty());
+        assert_eq!(served(&lost), [] as [String; 0]);
         assert!(
             lost.space("s")
                 .unwrap()

@@ -71,7 +71,7 @@ fn a_space_without_events_does_not_spread_but_receives() {
     let feed = typo.feed("engine").unwrap().by_meaning().unwrap();
     join(&second, &first);
     first.cluster().wait(TIMEOUT).unwrap();
-    assert!(second.spaces().unwrap().is_empty());
+    assert_eq!(second.spaces().unwrap(), [] as [consilience::SpaceName; 0]);
 
     second.space("reader").unwrap().cite("tea", ["1"]).unwrap();
     second.cluster().wait(TIMEOUT).unwrap();

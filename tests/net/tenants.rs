@@ -364,7 +364,7 @@ fn erase_one_of(users: usize) {
     b.cluster().wait(LIMIT).unwrap();
     let copy = b.space("ada").unwrap();
     report("zebra-of-b", &copy);
-    assert!(!copy.query().text("zebra").run().unwrap().is_empty());
+    assert_ne!(copy.query().text("zebra").run().unwrap(), []);
     b.cluster().wait(LIMIT).unwrap();
     assert!(paths.iter().all(|path| holds(path, "zebra")));
 

@@ -249,7 +249,7 @@ fn changes_from_a_newer_version_are_reported() {
             .iter()
             .all(|event| encode(event)[0] == EVENT_VERSIONS[1])
     );
-    assert!(encode(&with_metadata()[0])[0] == EVENT_VERSIONS[2]);
+    assert_eq!(encode(&with_metadata()[0])[0], EVENT_VERSIONS[2]);
 
     let error = replica
         .apply_all(&[EVENT_VERSIONS[2] + 1, 1, 2])

@@ -164,17 +164,17 @@ fn observation(number: usize, contents: Contents) -> Change {
     let text = Text::new(&format!("text {}", contents % 3)).expect("a short text");
     let metadata = Metadata::new(&BTreeMap::from([("n", contents % 3)])).expect("a short map");
     let description = NewDescription {
-        label: Some(label).filter(|_| has(5)),
-        embedding: Some(embedding).filter(|_| has(5) != has(6)),
-        text: Some(text).filter(|_| has(7)),
-        metadata: Some(metadata).filter(|_| has(3) && has(7)),
+        label: has(5).then_some(label),
+        embedding: (has(5) != has(6)).then_some(embedding),
+        text: has(7).then_some(text),
+        metadata: (has(3) && has(7)).then_some(metadata),
     };
 
     let confidence = Ratio::new(f64::from(contents) / 256.0).expect("a finite number");
     Change::Observe(Observation {
         pattern: pattern(number),
         episodes,
-        opinion: has(4).then_some((Some(confidence).filter(|_| !has(2)), Ratio::ONE)),
+        opinion: has(4).then_some(((!has(2)).then_some(confidence), Ratio::ONE)),
         description: (description != NewDescription::default()).then_some(description),
         weight: None,
         at: None,

@@ -31,8 +31,7 @@ impl Oracle {
         let merge = replica.merging().map_err(|error| error.to_string())?;
         let ahead = merge
             .as_ref()
-            .map(|(versions, _)| versions.clone())
-            .unwrap_or_default();
+            .map_or_default(|(versions, _)| versions.clone());
         let mut events: BTreeMap<_, _> = applied(replica, replica.versions())
             .into_iter()
             .map(|id| (id, false))
@@ -41,7 +40,7 @@ impl Oracle {
             events.entry(id).or_insert(true);
         }
 
-        let next = merge.map(|(_, next)| next).unwrap_or_default();
+        let next = merge.map_or_default(|(_, next)| next);
         let mut shown = BTreeMap::<PatternId, BTreeMap<EventId, Entry>>::new();
         let mut removes = Vec::new();
         for (id, is_ahead) in events {

@@ -70,7 +70,7 @@ fn a_backup_that_is_cut_at_any_byte_is_refused() {
             "{length}: {error}"
         );
     }
-    assert!(copy.spaces().unwrap().is_empty());
+    assert_eq!(copy.spaces().unwrap(), [] as [consilience::SpaceName; 0]);
     assert_eq!(copy.load(&mut { backup }, None).unwrap().len(), 3);
 }
 

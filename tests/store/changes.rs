@@ -152,7 +152,7 @@ fn applications_can_sync_over_a_custom_transport() {
         .replication()
         .events_since(&a.replication().versions().unwrap())
         .unwrap();
-    assert!(later.is_empty());
+    assert_eq!(later, [] as [u8; 0]);
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn history_shows_authors_and_concurrent_changes() {
         (&label("storm"), Some(0.5))
     );
     assert!(changes[1].at.is_some() && changes[4].at.is_none());
-    assert!(a.inspect().logged_history("another").unwrap().is_empty());
+    assert_eq!(a.inspect().logged_history("another").unwrap(), []);
 }
 
 #[test]

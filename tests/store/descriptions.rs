@@ -401,7 +401,7 @@ fn version_vectors_count_missing_events() {
 #[test]
 fn an_import_of_old_descriptions_replaces_no_newer_one() {
     let [space] = spaces();
-    let old = SystemTime::now() - Duration::from_secs(365 * 86_400);
+    let old = SystemTime::now() - Duration::from_hours(8760);
     space
         .observe(
             Observation::new("p")
@@ -539,12 +539,8 @@ fn searches_can_be_filtered_by_metadata() {
         19
     );
     let other = Metadata::from_json(r#"{"user": "ben", "n": 1}"#).unwrap();
-    assert!(
-        space
-            .query()
-            .filter(Filter::fields(&other))
-            .ids()
-            .unwrap()
-            .is_empty()
+    assert_eq!(
+        space.query().filter(Filter::fields(&other)).ids().unwrap(),
+        [] as [consilience::PatternId; 0]
     );
 }

@@ -131,7 +131,7 @@ fn edited_fields_of_a_dump_are_reported() {
             .collect::<Vec<String>>()
     };
 
-    assert!(load(&text).is_empty());
+    assert_eq!(load(&text), [] as [String; 0]);
     let edited = text.replace(
         "\"episodes\":[\"ep-2\"],\"confidence\"",
         "\"episodes\":[],\"confidence\"",
@@ -184,7 +184,7 @@ fn a_damaged_dump_changes_nothing() {
             .unwrap_err();
         assert!(error.to_string().contains(message), "{error}");
     }
-    assert!(target.spaces().unwrap().is_empty());
+    assert_eq!(target.spaces().unwrap(), [] as [consilience::SpaceName; 0]);
 }
 
 #[test]

@@ -57,14 +57,14 @@ const FIELDS: [Field; 9] = [
 fn every_field_of_an_observation_is_stored_or_logged() {
     let observe = |space: &Space, observation| space.observe(observation).unwrap();
     let report = |space: &Space, observation| {
-        assert!(
+        assert_eq!(
             space
                 .feed("engine")
                 .unwrap()
                 .report([observation])
                 .unwrap()
-                .refused
-                .is_empty()
+                .refused,
+            []
         );
     };
 
@@ -93,7 +93,7 @@ fn every_field_of_an_observation_is_stored_or_logged() {
 
 fn report_by_meaning(space: &Space, observations: Vec<Observation>) {
     let feed = space.feed("engine").unwrap().by_meaning().unwrap();
-    assert!(feed.report(observations).unwrap().refused.is_empty());
+    assert_eq!(feed.report(observations).unwrap().refused, []);
 }
 
 #[test]

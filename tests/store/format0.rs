@@ -398,7 +398,7 @@ fn damage_in_an_old_store_deletes_nothing_on_peers() {
     let a = folder.path().join("a");
     let b = Store::open(folder.path().join("b")).unwrap();
     let expected = patterns(&b);
-    let damaged = [b'r', b'd', b'k', b'a', b'b', b'e'].map(|letter| (letter, 0, false));
+    let damaged = b"rdkabe".map(|letter| (letter, 0, false));
     // The last case has a valid checksum, but marks the record as being from a different time.
     for (letter, offset, update_checksum) in damaged.into_iter().chain([(b'd', 40, true)]) {
         let key = &keys(&a, letter)[0];

@@ -86,11 +86,9 @@ fn a_report_changes_a_restored_confidence_unless_that_was_manual() {
             let tea = Observation::new("tea")
                 .episodes(["ep-1"])
                 .embedding("tea", &[1.0]);
-            assert!(
-                feed.report([tea.confidence(confidence)])
-                    .unwrap()
-                    .refused
-                    .is_empty()
+            assert_eq!(
+                feed.report([tea.confidence(confidence)]).unwrap().refused,
+                []
             );
         };
         let confidence = || space.get("tea").unwrap().unwrap().contributions()[0].confidence;
@@ -132,7 +130,7 @@ fn belief_ids(space: &Space) -> Vec<String> {
 fn report(space: &Space, id: &str, episodes: &[&str]) {
     let found = Observation::new(id).episodes(episodes).label(id);
     let report = space.feed("engine").unwrap().report([found]).unwrap();
-    assert!(report.refused.is_empty());
+    assert_eq!(report.refused, []);
 }
 
 #[test]
@@ -245,7 +243,7 @@ fn the_backup_of_a_store_without_spaces_loads_and_creates_none() {
     assert_eq!(store.load(&mut &saved[..], None), Ok(vec![]));
     assert_eq!(store.restore(&mut &saved[..], None), Ok(vec![]));
     store.load(&mut &saved[..], Some("named")).unwrap_err();
-    assert!(store.spaces().unwrap().is_empty());
+    assert_eq!(store.spaces().unwrap(), [] as [consilience::SpaceName; 0]);
 }
 
 #[test]

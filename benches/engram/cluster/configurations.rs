@@ -321,7 +321,7 @@ fn memory() -> Result<Figures> {
     // Like Engram's scheduler, this repeats the run of an active tenant every few minutes.
     for _ in 0..IDLE_MINUTES / 4 {
         node.ask("serve 0 100")?;
-        thread::sleep(Duration::from_secs(4 * 60));
+        thread::sleep(Duration::from_mins(4));
     }
     let idle = sizes(&mut node)?;
 

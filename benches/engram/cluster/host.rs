@@ -70,7 +70,7 @@ fn serve_tenant(host: &Host, tenant: usize) {
 
     let tenant = host.tenant(name(tenant)).expect("the name is valid");
     let report = tenant.report(run, episode).expect("the disk works");
-    assert!(report.refused.is_empty());
+    assert_eq!(report.refused, []);
     assert_eq!(tenant.beliefs().len(), RICH_BELIEFS);
     let by_text = tenant.recall_text("tea", 10);
     let by_vector = tenant.recall_vector(&[1.0; DIMENSIONS], -1.0, 10);

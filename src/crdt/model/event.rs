@@ -107,8 +107,7 @@ impl Entry {
         let parts = other
             .description
             .as_deref()
-            .map(Description::parts)
-            .unwrap_or_default();
+            .map_or_default(Description::parts);
         self.description = self
             .description
             .take()

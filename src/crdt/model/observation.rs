@@ -138,10 +138,7 @@ impl Observation {
             return Planned::default();
         }
 
-        let parts = description
-            .as_ref()
-            .map(Description::parts)
-            .unwrap_or_default();
+        let parts = description.as_ref().map_or_default(Description::parts);
         let is_replaced = |dot: &Dot, old: &Opinion| {
             opinion.is_some() && is_own(dot, old) && author.replaces(old, now)
         };

@@ -432,8 +432,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     pub(super) fn places(&self, key: &Key) -> Result<Places> {
         Ok(self
             .stored_excerpt(key, &BTreeSet::new())?
-            .map(|stored| stored.contents)
-            .unwrap_or_default())
+            .map_or_default(|stored| stored.contents))
     }
 
     /// Reads the embeddings and texts that are still in the log.

@@ -89,10 +89,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     fn own_opinions(&self, id: ReplicaId) -> Result<Versions> {
         let mut written = Versions::new();
         for key in self.keys() {
-            let entries = self
-                .stored(&key)?
-                .map(|stored| stored.entries)
-                .unwrap_or_default();
+            let entries = self.stored(&key)?.map_or_default(|stored| stored.entries);
             for (dot, entry) in entries.iter() {
                 if entry.opinion.is_some_and(|opinion| opinion.replica == id)
                     && !self.is_foreign(dot)

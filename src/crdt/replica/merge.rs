@@ -280,14 +280,12 @@ impl<S: Storage + ?Sized> Replica<S> {
         let pattern = pattern
             .or(state.as_ref().map(|state| &state.pattern))
             .cloned();
-        let (mut entries, mut contents) = own
-            .map(|own| (own.entries, own.contents))
-            .unwrap_or_default();
+        let (mut entries, mut contents) = own.map_or_default(|own| (own.entries, own.contents));
         if let Some(fetched) = self.fetched.get(&key) {
             contents.extend(fetched.contents.iter().copied());
         }
 
-        let theirs = state.map(|state| state.entries).unwrap_or_default();
+        let theirs = state.map_or_default(|state| state.entries);
         self.merge_entries(key, &mut entries, &theirs, catch_up);
         let stored = pattern.and_then(|pattern| Stored::new(&pattern, entries, contents));
         let lost = stored.as_ref().and_then(Stored::missing_contents);

@@ -206,7 +206,7 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     pub(super) fn entries_at(&self, key: &Key) -> Result<Entries> {
         let stored = self.stored(key)?;
-        Ok(stored.map(|stored| stored.entries).unwrap_or_default())
+        Ok(stored.map_or_default(|stored| stored.entries))
     }
 
     /// The Merkle tree. Reads and hashes the patterns whose digests are stale.

@@ -212,5 +212,5 @@ impl Store {
 }
 
 fn text_or_empty(id: Option<PeerId>) -> String {
-    id.map(String::from).unwrap_or_default()
+    id.map_or_default(String::from)
 }

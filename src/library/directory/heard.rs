@@ -75,7 +75,7 @@ impl Heard {
 
     /// Whether a folder has answered about a loss: one in `parent`, or any if that is `None`.
     pub fn has_folder(&self, parent: Option<&Path>, space: &SpaceName, loss: Digest) -> bool {
-        let parent = parent.map(absolute).unwrap_or_default();
+        let parent = parent.map_or_default(absolute);
         let mut folders = self.folders.iter();
         folders.any(|(path, losses)| path.starts_with(&parent) && includes(losses, space, loss))
     }

@@ -691,9 +691,7 @@ fn read_copies(path: &Path) -> io::Result<[Vec<u8>; 2]> {
     let half = file.metadata()?.len() / 2;
     let read = |start| {
         let mut bytes = vec![0; usize::try_from(half).unwrap_or(0).min(COPY_SIZE)];
-        platform::read_exact_at(&file, &mut bytes, start)
-            .map(|()| bytes)
-            .unwrap_or_default()
+        platform::read_exact_at(&file, &mut bytes, start).map_or_default(|()| bytes)
     };
     Ok([read(0), read(half)])
 }

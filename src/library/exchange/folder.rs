@@ -50,7 +50,7 @@ const HEADERS_MAX: usize = 4 * HEADER_MAX;
 /// The maximum uncompressed size of a file, in bytes.
 const CONTENT_MAX: u64 = 4 * 1024 * 1024 * 1024;
 /// Age after which an unfinished file is considered abandoned and deleted.
-const ABANDONED: Duration = Duration::from_secs(24 * 3600);
+const ABANDONED: Duration = Duration::from_hours(24);
 
 /// Identifies a space in a file header.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

@@ -33,14 +33,14 @@ const CHANGES_MAX: u64 = 256 * 1024;
 /// A snapshot is also written when there are more files than this.
 const FILES_MAX: usize = 64;
 /// If the node responsible for a snapshot has not written it within this time, another node does.
-const SNAPSHOT_TAKEOVER_AGE: Duration = Duration::from_secs(24 * 3600);
+const SNAPSHOT_TAKEOVER_AGE: Duration = Duration::from_hours(24);
 /// After this time, any node may answer a snapshot request, and the request may be repeated.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 /// For this long, the files that a new file depends on are assumed to be still in transit.
 const DELIVERY_GRACE: Duration = Duration::from_secs(3600);
 /// Superseded files are deleted at this age, including those of other nodes, which may never
 /// return.
-const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+const RETENTION: Duration = Duration::from_hours(7 * 24);
 /// Until `RETENTION` expires, a node keeps up to this many of its own superseded files, as long as
 /// they take less space than the live files. The file sync tool may have been paused.
 const RETAINED_FILES_MAX: usize = 64;

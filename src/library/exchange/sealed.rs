@@ -13,8 +13,7 @@
 
 use std::io::{self, ErrorKind::InvalidData, Read, Seek, SeekFrom, Write};
 
-use chacha20poly1305::aead::generic_array::GenericArray;
-use chacha20poly1305::aead::stream::{NewStream, StreamBE32, StreamPrimitive};
+use aead_stream::{NewStream, StreamBE32, StreamPrimitive};
 use chacha20poly1305::aead::{KeyInit, Payload};
 use chacha20poly1305::{Tag, XChaCha20Poly1305};
 
@@ -65,9 +64,9 @@ impl Key {
     }
 
     fn file_cipher(&self, header: [u8; HEADER_LEN]) -> FileCipher {
-        let nonce = GenericArray::from_slice(&header[HEADER_LEN - NONCE_LEN..]);
+        let nonce: &[u8; NONCE_LEN] = header.last_chunk().expect("the header ends with a nonce");
         FileCipher {
-            stream: StreamBE32::from_aead(self.cipher.clone(), nonce),
+            stream: StreamBE32::from_aead(self.cipher.clone(), nonce.into()),
             header,
         }
     }

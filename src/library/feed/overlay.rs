@@ -56,7 +56,7 @@ pub fn overlay_summaries(
         if added.is_empty() {
             return old.cloned();
         }
-        let mut members = old.map(|old| old.members.clone()).unwrap_or_default();
+        let mut members = old.map_or_default(|old| old.members.clone());
         members.extend(added.into_iter().cloned().map(Arc::new));
         BeliefSummary::new(&id, members, None).map(Arc::new)
     };

@@ -15,7 +15,7 @@ use crate::tombstone::TombstoneIndex;
 use crate::writer::lock;
 
 /// A tenant is idle after this long without a call. Engram reports every five minutes by default.
-pub const IDLE_TIME: Duration = Duration::from_secs(30 * 60);
+pub const IDLE_TIME: Duration = Duration::from_mins(30);
 
 pub struct Caches {
     /// A passive handle to a space that may not exist.

@@ -74,7 +74,7 @@ impl Keyring {
     /// Returns the keyring of a store that this process has open.
     pub fn of_open(store_dir: Option<&Arc<StoreDir>>) -> Self {
         Self {
-            store_dir: store_dir.map(Arc::downgrade).unwrap_or_default(),
+            store_dir: store_dir.map_or_default(Arc::downgrade),
             ..Self::of(store_dir.map(|store_dir| store_dir.folder()))
         }
     }

@@ -65,7 +65,7 @@ fn a_private_directory_can_be_synced_and_measured() {
 
 #[test]
 fn the_boot_id_is_stable() {
-    assert!(!boot_id().is_empty());
+    assert_ne!(boot_id(), "");
     assert_eq!(boot_id(), boot_id());
 }
 

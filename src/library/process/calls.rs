@@ -46,7 +46,7 @@ pub struct Request<T> {
 impl<T: DeserializeOwned> Request<T> {
     /// Executes this request as a [passive](ReadMode::Passive) read.
     pub fn read_passively(&self, local: &Local) -> Result<T> {
-        debug_assert!(self.call.effect() == Read);
+        debug_assert_eq!(self.call.effect(), Read);
         let call = self.call.clone();
         self.result(dispatch(
             local,

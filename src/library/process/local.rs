@@ -178,8 +178,7 @@ impl Local {
         let starts = self
             .store_dir
             .as_ref()
-            .map(|store_dir| store_dir.incarnations())
-            .unwrap_or_default();
+            .map_or_default(|store_dir| store_dir.incarnations());
         Incarnations {
             replica: self.writer.id(),
             starts,

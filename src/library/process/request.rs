@@ -11,7 +11,7 @@ use crate::writer::{Error, ErrorKind, Result};
 pub const SHORT: Duration = Duration::from_secs(30);
 /// The timeout for full scans, for searches, which may have to build their index, and for writes,
 /// which can queue behind both.
-pub const LONG: Duration = Duration::from_secs(24 * 3600);
+pub const LONG: Duration = Duration::from_hours(24);
 
 /// What a call may change, which decides who refuses it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

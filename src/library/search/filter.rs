@@ -206,7 +206,7 @@ impl Filter {
         };
         let metadata = pattern.metadata.as_ref();
         tree.root.matches(&Subject {
-            terms: metadata.map(terms).unwrap_or_default(),
+            terms: metadata.map_or_default(terms),
             fields: metadata
                 .and_then(|metadata| metadata.get().ok())
                 .unwrap_or_default(),

@@ -226,8 +226,7 @@ impl TombstoneIndex {
     /// Returns the markers that record each time an application restored the pattern.
     pub fn restored(&self, id: &PatternId) -> BTreeSet<EpisodeId> {
         self.position(id)
-            .map(|index| self.all[index].record.restored.clone())
-            .unwrap_or_default()
+            .map_or_default(|index| self.all[index].record.restored.clone())
     }
 
     /// Returns the index of a pattern's tombstone, whether active or not.
@@ -294,10 +293,7 @@ impl TombstoneIndex {
         let mut pending = vec![start];
         while let Some(index) = pending.pop() {
             let embedding = real_embedding(&self.all[index].pattern);
-            for (_, other) in embedding
-                .map(|embedding| self.similar(embedding))
-                .unwrap_or_default()
-            {
+            for (_, other) in embedding.map_or_default(|embedding| self.similar(embedding)) {
                 if (index == start || is_same_removal(other)) && members.insert(other) {
                     pending.push(other);
                 }

@@ -10,7 +10,7 @@ use super::marker::{Marker, evidence_digest, id_digest};
 use super::threshold::Threshold;
 
 /// How long [`Trash::put`](crate::Trash::put) can be undone.
-const RETENTION: Duration = Duration::from_secs(90 * 24 * 3600);
+const RETENTION: Duration = Duration::from_hours(90 * 24);
 
 /// A decoded tombstone: the manual removals from one pattern, and the activity since.
 #[derive(Default, Debug)]

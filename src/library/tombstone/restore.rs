@@ -163,9 +163,7 @@ impl TombstoneIndex {
             .embedding
             .as_deref()
             .filter(|_| is_by_meaning);
-        let similar = embedding
-            .map(|embedding| self.similar(embedding))
-            .unwrap_or_default();
+        let similar = embedding.map_or_default(|embedding| self.similar(embedding));
         let others = similar
             .into_iter()
             .map(|(_, other)| other)

@@ -26,7 +26,7 @@ impl RetiredHeader {
 
     /// Reads the header, which is missing until an id is retired.
     pub fn read(header: Option<Pattern>) -> Self {
-        Self(header.map(|header| header.episodes).unwrap_or_default())
+        Self(header.map_or_default(|header| header.episodes))
     }
 
     /// Returns whether `id` is retired. `read` reads a pattern of the tombstone space.

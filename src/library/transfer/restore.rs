@@ -126,7 +126,7 @@ impl<'a> Restorable<'a> {
             return Ok(false);
         };
         let dumped = tombstones.pattern(&pattern.id, self.spool)?;
-        let dumped = dumped.as_ref().map(Tombstone::read).unwrap_or_default();
+        let dumped = dumped.as_ref().map_or_default(Tombstone::read);
         if !dumped.is_active() {
             return Ok(false);
         }

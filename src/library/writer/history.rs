@@ -140,9 +140,7 @@ impl Writer {
         let stored = self.read(space, &view, read, move |replica| {
             Ok(replica.storage().pattern(&key).map(drop)?)
         })?;
-        let (entries, contents) = stored
-            .map(|stored| (stored.entries, stored.contents))
-            .unwrap_or_default();
+        let (entries, contents) = stored.map_or_default(|stored| (stored.entries, stored.contents));
         for (digest, place) in &contents {
             // The scan skips embeddings, and an event may have been compacted away.
             if !history.contents.contains_key(digest) {

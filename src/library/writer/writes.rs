@@ -192,10 +192,7 @@ impl Writer {
             let mut count = 0;
             for (removal, at) in removals.iter() {
                 let tombstone = readable(writer.replica(&tombstone_space)?, removal.pattern());
-                let updates = tombstone
-                    .as_ref()
-                    .map(tombstone::forever)
-                    .unwrap_or_default();
+                let updates = tombstone.as_ref().map_or_default(tombstone::forever);
                 count += usize::from(!updates.is_empty());
                 writer.write_each(&tombstone_space, updates.iter(), |replica, update| {
                     replica.write(update, *at)

@@ -196,10 +196,7 @@ impl PinChange {
 
         let id = pin_id(space, fact.id.as_str())?;
         let revision = revision(&fact);
-        let mut earlier = settings
-            .get(&id)?
-            .map(|pin| pin.episodes)
-            .unwrap_or_default();
+        let mut earlier = settings.get(&id)?.map_or_default(|pin| pin.episodes);
         earlier.remove(revision.as_str());
         settings.cite_missing(&id, [revision])?;
         if !earlier.is_empty() {

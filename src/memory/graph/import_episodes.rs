@@ -271,7 +271,7 @@ impl Citation<'_> {
 
 /// Joins a record, a prefix, and as much of a file's name as fits into an episode id.
 fn episode_start(record: Option<Record>, line: Option<&str>, prefix: &str, name: &str) -> String {
-    let mut record = record.map(|record| record.to_string()).unwrap_or_default();
+    let mut record = record.map_or_default(|record| record.to_string());
     if let Some(line) = line {
         let fields = record.strip_suffix("] ").unwrap_or(UNKNOWN_RECORD);
         record = format!("{fields}{LINE_FIELD}{line}] ");

@@ -13,10 +13,10 @@ use super::record::is_correction;
 use crate::support::time::timestamp;
 
 /// Returns the local date of a fact: that of its daily note, or else of its last confirmation.
-pub fn date(pattern: &Pattern) -> Option<Date> {
+pub fn fact_date(pattern: &Pattern) -> Option<Date> {
     note_date(pattern).or_else(|| {
         let time = timestamp(pattern.last_observed()?)?;
-        Some(time.to_zoned(TimeZone::system()).date())
+        Some(time.to_zoned_datetime(TimeZone::system()).date())
     })
 }
 

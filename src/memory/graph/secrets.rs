@@ -129,9 +129,7 @@ pub(crate) fn erase_command(space: &Space, ids: &[&str]) -> String {
     let ids = ids.iter().map(|id| quoted(id)).join(" ");
     // Without the option, the command would erase a personal fact with the same id.
     let shared = space.inspect().shared_store_id().unwrap_or_default();
-    let memory = shared
-        .map(|id| format!("--memory {id} "))
-        .unwrap_or_default();
+    let memory = shared.map_or_default(|id| format!("--memory {id} "));
     format!(
         "consilience {memory}erase {ids} --space {}",
         quoted(space.name())

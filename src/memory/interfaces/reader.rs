@@ -76,7 +76,7 @@ pub struct Shared {
 impl Reader {
     /// Opens the memories that are attached in `memories`, if any.
     pub fn new(memories: Option<&SharedMemories>) -> Self {
-        let opened = memories.map(SharedMemories::open_all).unwrap_or_default();
+        let opened = memories.map_or_default(SharedMemories::open_all);
         let mut reader = Self {
             problems: opened.problems.into(),
             ..Self::default()
@@ -232,7 +232,7 @@ impl Shared {
     fn copies(&self) -> &Copies {
         self.copies.get_or_init(|| {
             let table = self.memory.memory().searcher().table();
-            table.map(|table| Copies::of(&table)).unwrap_or_default()
+            table.map_or_default(|table| Copies::of(&table))
         })
     }
 }

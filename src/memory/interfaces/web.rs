@@ -184,7 +184,7 @@ impl Server {
             .route("/change.json", post(change))
             .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
             .with_state(pages.clone())
-            .merge(options.mcp.map(mcp::routes).unwrap_or_default())
+            .merge(options.mcp.map_or_default(mcp::routes))
             .layer(from_fn_with_state(Arc::new(access), check));
 
         runtime.spawn(accept(listener, routes));

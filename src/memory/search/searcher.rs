@@ -15,7 +15,7 @@ use std::time::Duration;
 use consilience::{Filter, Keywords, Pattern, PatternId, Space};
 use foldhash::{HashMap, HashSet};
 use itertools::Itertools;
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use jiff::tz::TimeZone;
 
 use super::period::Period;
@@ -25,7 +25,7 @@ use crate::graph::matcher::Phrase;
 use crate::graph::pattern::{
     Kind, entity_name, is_memory, is_statement, searchable_text, statement, text,
 };
-use crate::graph::provenance::date;
+use crate::graph::provenance::fact_date;
 use crate::search::catalog::{Catalog, ContentKey, Entry, Table, content_key, group_by_key};
 use crate::search::semantic::{Caller, Comparison, Embeddings, Meaning, ModelDirectory};
 use crate::support::lead_in::{excerpt, restore};
@@ -241,7 +241,7 @@ impl Searcher {
             Some(filter) => query.filter(filter.clone()),
             None => query,
         };
-        let period = Period::find(question, Zoned::now().date());
+        let period = Period::find(question, ZonedDateTime::now().date());
         let table = period.as_ref().map(|_| self.table()).transpose()?;
         let in_period = period
             .as_ref()
@@ -271,10 +271,7 @@ impl Searcher {
         }
 
         let comparison = self.compare(topic);
-        let scores = comparison
-            .as_ref()
-            .map(Comparison::scores)
-            .unwrap_or_default();
+        let scores = comparison.as_ref().map_or_default(Comparison::scores);
         let comparison = comparison.filter(|_| !scores.is_empty());
         let has_other_sources = comparison.is_some() || !in_period.is_empty();
         let selected = filter
@@ -450,7 +447,7 @@ fn is_question(text: &str) -> bool {
 fn put_newer_facts_first(results: &mut [SearchResult]) {
     let window = results.len().min(NEWER_FIRST_WINDOW);
     let results = &mut results[..window];
-    let age = |pattern: &Pattern| (date(pattern), pattern.last_observed());
+    let age = |pattern: &Pattern| (fact_date(pattern), pattern.last_observed());
 
     for index in 0..results.len() {
         let SearchResult { pattern, score, .. } = &results[index];

@@ -4,15 +4,16 @@ use std::time::SystemTime;
 
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::TimeZone;
-use jiff::{Span, Timestamp, Zoned, civil};
+use jiff::{Span, Timestamp, ZonedDateTime, civil};
 
 /// Parses a time. Times without an offset or zone are in the system's time zone.
 pub fn parse(text: &str) -> Result<SystemTime, String> {
     let why = "expected a time such as today, yesterday 15:00, 2026-12-01, 3d, 2h, or 2026-12-01T08:00:00Z";
-    Ok(read(text, &Zoned::now()).ok_or(why)?.into())
+    let time = read(text, &ZonedDateTime::now()).ok_or(why)?;
+    SystemTime::try_from(time).map_err(|_| format!("this system cannot represent the time {time}"))
 }
 
-fn read(text: &str, now: &Zoned) -> Option<Timestamp> {
+fn read(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     let today = now.date();
     let days = [("today", today), ("yesterday", today.yesterday().ok()?)];
     let named = |(name, day)| Some(format!("{day}{}", text.strip_prefix(name)?));
@@ -23,7 +24,7 @@ fn read(text: &str, now: &Zoned) -> Option<Timestamp> {
 
     if let Ok(time) = text
         .parse()
-        .or_else(|_| text.parse::<Zoned>().map(Timestamp::from))
+        .or_else(|_| text.parse::<ZonedDateTime>().map(Timestamp::from))
     {
         return Some(time);
     }
@@ -35,7 +36,7 @@ fn read(text: &str, now: &Zoned) -> Option<Timestamp> {
         let time = parts
             .date()
             .to_datetime(parts.time().unwrap_or(civil::Time::midnight()));
-        let time = is_local.then(|| time.to_zoned(now.time_zone().clone()))?;
+        let time = is_local.then(|| time.to_zoned_datetime(now.time_zone().clone()))?;
         return Some(time.ok()?.timestamp());
     }
 
@@ -60,7 +61,7 @@ pub fn timestamp(time: SystemTime) -> Option<Timestamp> {
 pub fn text(time: SystemTime) -> Option<String> {
     Some(
         timestamp(time)?
-            .to_zoned(TimeZone::system())
+            .to_zoned_datetime(TimeZone::system())
             .strftime("%Y-%m-%d %H:%M:%S")
             .to_string(),
     )
@@ -70,7 +71,7 @@ pub fn text(time: SystemTime) -> Option<String> {
 pub fn date(time: SystemTime) -> Option<String> {
     Some(
         timestamp(time)?
-            .to_zoned(TimeZone::system())
+            .to_zoned_datetime(TimeZone::system())
             .date()
             .to_string(),
     )
@@ -90,7 +91,7 @@ mod tests {
     #[test]
     fn parses_absolute_and_relative_times() {
         let now = "2026-12-20T10:00:00+01:00[+01:00]"
-            .parse::<Zoned>()
+            .parse::<ZonedDateTime>()
             .unwrap();
         for (text, expected) in [
             ("today", Some("2026-12-19T23:00:00Z")),

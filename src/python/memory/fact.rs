@@ -69,7 +69,8 @@ impl Fact {
     }
 
     #[classmethod]
-    fn _from_bytes(_: &Bound<PyType>, bytes: &[u8]) -> PyResult<Self> {
+    #[pyo3(name = "_from_bytes")]
+    fn from_bytes(_: &Bound<PyType>, bytes: &[u8]) -> PyResult<Self> {
         unpickle(bytes)
     }
 }

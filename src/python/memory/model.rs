@@ -44,10 +44,7 @@ impl Model {
         let directory = ModelDirectory::for_user();
         let directory = directory
             .ok_or_else(|| invalid("cannot find the home directory: set CONSILIENCE_MODEL_DIR"))?;
-        let source = source
-            .as_deref()
-            .map(ModelSource::parse)
-            .unwrap_or_default();
+        let source = source.as_deref().map_or_default(ModelSource::parse);
 
         let model = wait(move || match (directory.installed(), &source) {
             (Ok(Some(model)), ModelSource::Default) => model.verify().map(|()| model),

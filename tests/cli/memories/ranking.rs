@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use jiff::{ToSpan, Zoned};
+use jiff::{ToSpan, ZonedDateTime};
 use serde_json::{Value, json};
 
 use crate::assistants::mcp::client::Client;
@@ -58,7 +58,10 @@ impl Memories {
 
     /// Stores a fact about the user as of some days ago.
     fn add_in_the_past(&self, days: i32, text: &str) {
-        let time = Zoned::now().checked_sub(days.days()).unwrap().timestamp();
+        let time = ZonedDateTime::now()
+            .checked_sub(days.days())
+            .unwrap()
+            .timestamp();
         let row = json!({
             "pattern": format!("observation-{}", &blake3::hash(text.as_bytes()).to_hex()[..24]),
             "label": "User",
@@ -139,7 +142,7 @@ fn a_period_in_the_question_selects_the_facts_from_that_time() {
     let decisions = memories.search("what did I decide last week?");
     assert_eq!(decisions[0], "Decided against the night train");
     fails(&memories.store, 1, &["search", "zebra last week"]);
-    let day = Zoned::now().checked_sub(40.days()).unwrap();
+    let day = ZonedDateTime::now().checked_sub(40.days()).unwrap();
     let question = format!("what happened on {}?", day.strftime("%-d %B"));
     assert_eq!(memories.search(&question), ["Decided to sell the piano"]);
 }

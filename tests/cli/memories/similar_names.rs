@@ -323,7 +323,7 @@ fn changing_more_than_the_given_words_needs_confirmation_in_a_terminal() {
         output.contains("Ben: likes tea") && output.contains("Eva: buys tea"),
         "{output}"
     );
-    assert!(fixture.facts().is_empty());
+    assert_eq!(fixture.facts(), [] as [String; 0]);
     fixture.in_terminal("removed tea --bring-back --yes", "n");
     assert_eq!(fixture.facts(), ["Ben: likes tea", "Eva: buys tea"]);
 }

@@ -14,11 +14,11 @@ fn ids(episodes: Range<usize>) -> impl Iterator<Item = String> {
 fn report(space: &Space, episodes: Range<usize>) {
     let feed = space.feed("engine").unwrap().by_meaning().unwrap();
     let rain = Observation::new("rain").episodes(ids(episodes));
-    assert!(
+    assert_eq!(
         feed.report([rain.embedding("rain", &[1.0, 0.0])])
             .unwrap()
-            .refused
-            .is_empty()
+            .refused,
+        []
     );
 }
 
@@ -139,5 +139,5 @@ fn a_belief_that_only_an_earlier_version_serves_is_hidden_and_not_deleted() {
     let _served = connect(&current, &earlier);
     wait([&current, &earlier]);
     assert_eq!(listed(&earlier), ids(20..24).collect::<Vec<_>>());
-    assert!(listed(&current).is_empty());
+    assert_eq!(listed(&current), [] as [String; 0]);
 }

@@ -175,7 +175,7 @@ fn in_a_terminal_only_a_wider_selection_needs_confirmation() {
             let (code, screen) = in_terminal(&store, &format!("{command} {args}"), "");
             assert!(code == Some(0) && !screen.contains("[y/N]"), "{screen}");
         }
-        assert!(ids(&store).is_empty());
+        assert_eq!(ids(&store), [] as [serde_json::Value; 0]);
     }
 }
 

@@ -72,7 +72,7 @@ fn canonically_equivalent_unicode_ids_are_the_same_id() {
     ok(&store, &["cite", short, "f"]);
     assert_eq!(ids(&store), [short]);
     ok(&store, &["remove", long]);
-    assert!(ids(&store).is_empty());
+    assert_eq!(ids(&store), [] as [String; 0]);
 
     // A program may have written the longer, decomposed form.
     let space = Store::open(&store).unwrap().space("default").unwrap();
@@ -127,7 +127,7 @@ fn only_old_ids_can_have_control_characters() {
     let shown = ok(&store, &["ls"]);
     assert!(shown.contains(r"a\tb"), "{shown}");
     ok(&store, &["remove", r"a\tb"]);
-    assert!(ids(&store).is_empty());
+    assert_eq!(ids(&store), [] as [String; 0]);
 }
 
 #[test]

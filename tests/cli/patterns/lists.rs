@@ -342,5 +342,5 @@ fn only_a_file_that_can_be_nothing_else_is_taken_for_observations() {
         let said = fails(other, 14, &["load", path]);
         assert!(!said.contains("read as observations"), "{content}");
     }
-    assert!(run(other, &["ls"]).stdout.is_empty());
+    assert_eq!(run(other, &["ls"]).stdout, [] as [u8; 0]);
 }

@@ -147,5 +147,5 @@ fn a_doubtful_cell_is_named_and_nothing_is_loaded() {
         let said = refusal(table);
         assert!(said.contains(cause), "{said}");
     }
-    assert!(run(store, &["ls"]).stdout.is_empty());
+    assert_eq!(run(store, &["ls"]).stdout, [] as [u8; 0]);
 }

@@ -94,7 +94,7 @@ fn a_stopped_store_its_dump_and_a_loaded_copy_name_all_writers() {
                 .iter()
                 .find(|row| row["node"] == name)
                 .unwrap();
-            assert!(node["confidence"] == confidence);
+            assert_eq!(node["confidence"], confidence);
             let conflict = json(&ok(source, &["conflicts", "--json"]));
             let pointer = format!("/texts/{}", node["text_indexes"][0]);
             assert_eq!(conflict.pointer(&pointer).unwrap(), text);
@@ -186,7 +186,7 @@ fn get_names_the_writers_without_opening_the_full_index() {
     // On a busy machine, a command can outlive the fast open path.
     let is_untouched = (0..30).any(|_| {
         let before = modified();
-        assert!(!before.is_empty());
+        assert_ne!(before, []);
         assert!(ok(&store, &["get", "tea"]).contains("berlin"));
         modified() == before
     });

@@ -66,7 +66,7 @@ fn a_remote_with_another_personal_memory_is_left_alone() {
     stranger.ok("cite coffee chat");
     stranger.ticket("share private");
     stranger.says(14, &format!("remote add {URL} --yes"), "another key");
-    assert!(stranger.remotes().is_empty());
+    assert_eq!(stranger.remotes(), [] as [serde_json::Value; 0]);
     assert_eq!(world.repository.git("show-ref"), before);
 
     // The refusal has left nothing that changes the remote after a join.
@@ -171,7 +171,7 @@ fn removing_a_remote_reaches_the_other_machines_and_leaving_does_not() {
     assert_eq!(desktop.remotes().len(), 1);
 
     desktop.says(0, "leave", "no longer syncs with");
-    assert!(desktop.remotes().is_empty());
+    assert_eq!(desktop.remotes(), [] as [serde_json::Value; 0]);
     desktop.join(&laptop.ticket("invite"));
     laptop.ok("sync");
     assert_eq!((laptop.remotes().len(), desktop.remotes().len()), (1, 1));

@@ -7,8 +7,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use aead_stream::{NewStream, StreamBE32, StreamPrimitive};
 use chacha20poly1305::XChaCha20Poly1305;
-use chacha20poly1305::aead::stream::{NewStream, StreamBE32, StreamPrimitive};
 use chacha20poly1305::aead::{KeyInit, Payload};
 use flate2::read::GzDecoder;
 
@@ -112,7 +112,8 @@ impl Repository {
 pub fn decrypt(file: &[u8], cluster_key: &[u8; 32]) -> Option<Vec<u8>> {
     let (header, body) = file.split_at(41);
     let key = blake3::derive_key("consilience 1 exchange: files", cluster_key);
-    let stream = StreamBE32::from_aead(XChaCha20Poly1305::new(&key.into()), header[22..].into());
+    let nonce = header[22..].try_into().unwrap();
+    let stream = StreamBE32::from_aead(XChaCha20Poly1305::new(&key.into()), nonce);
 
     let mut compressed = Vec::new();
     let mut blocks = (0..).zip(body.chunks(64 * 1024 + 16)).peekable();

@@ -112,11 +112,9 @@ fn remotes_leave_out_paused_spaces_and_follow_the_options_of_a_running_node() {
     assert_eq!(laptop.remotes()[0]["unsent_changes"], 0);
 
     let exchange = format!("exchange {}", world.path().display());
-    assert!(
-        laptop
-            .run(0, &format!("--space work {exchange}"))
-            .stderr
-            .is_empty()
+    assert_eq!(
+        laptop.run(0, &format!("--space work {exchange}")).stderr,
+        [] as [u8; 0]
     );
     laptop.says(
         0,

@@ -147,10 +147,10 @@ fn only_a_restore_brings_back_a_removed_pin() {
 
     directory.ok("a dump --all -o newer");
     directory.ok("b load all newer");
-    assert!(directory.pinned("b", "default").is_empty());
+    assert_eq!(directory.pinned("b", "default"), [] as [String; 0]);
 
     assert!(directory.ok("a load all").contains("--restore"));
-    assert!(directory.pinned("a", "default").is_empty());
+    assert_eq!(directory.pinned("a", "default"), [] as [String; 0]);
     directory.ok("a load --restore all");
     assert_eq!(directory.pinned("a", "default"), ["tea"]);
 }
@@ -345,15 +345,7 @@ fn neither_the_library_nor_a_joined_file_puts_personal_trash_into_a_shared_memor
 
     let store = Store::open(directory.team()).unwrap();
     store.load(&mut personal.as_bytes(), Some("new")).unwrap();
-    assert!(
-        store
-            .space("new")
-            .unwrap()
-            .trash()
-            .list()
-            .unwrap()
-            .is_empty()
-    );
+    assert_eq!(store.space("new").unwrap().trash().list().unwrap(), []);
 }
 
 #[test]

@@ -198,7 +198,7 @@ impl Server {
             .tenant(&name)
             .and_then(|tenant| tenant.report([found], |_| None));
         if !self.deleted.lock().unwrap().contains(&name) {
-            assert!(report.unwrap().refused.is_empty());
+            assert_eq!(report.unwrap().refused, []);
         }
         *self.episodes.lock().unwrap() += 1;
     }

@@ -22,7 +22,7 @@ fn report(tenant: &Tenant, model: usize, numbers: Range<usize>) {
             .vector(&vector)
     };
     let run = TOPICS.into_iter().enumerate().map(pattern);
-    assert!(tenant.report(run, |_| None).unwrap().refused.is_empty());
+    assert_eq!(tenant.report(run, |_| None).unwrap().refused, []);
 }
 
 fn topics(tenant: &Tenant) -> Vec<String> {

@@ -222,7 +222,7 @@ fn erasing_a_space_covers_the_pin_of_a_fact_that_is_not_in_the_trash() {
         let program = consilience::Store::open(store).unwrap();
         let space = program.space("default").unwrap();
         space.remove_all(space.inspect().ids().unwrap()).unwrap();
-        assert!(space.trash().list().unwrap().is_empty());
+        assert_eq!(space.trash().list().unwrap(), []);
     }
     assert!(contains(store, "pin-"));
 

@@ -46,7 +46,7 @@ fn report(host: &Host, engine: &str, episodes: &Episodes) {
     });
     let episode = |id: &str| Some((episodes[id].1, format!("words of {id}")));
     let report = host.tenant(TENANT).unwrap().report(run, episode).unwrap();
-    assert!(report.refused.is_empty());
+    assert_eq!(report.refused, []);
 }
 
 fn sync(to: &Store, from: &Store) {

@@ -579,7 +579,7 @@ fn an_invite_for_one_space_is_refused_if_the_node_replicates_others() {
         assert_eq!(output.status.code(), Some(2), "{message}");
         assert!(message.contains("covers the whole store"), "{message}");
         assert!(message.contains("other spaces: default."), "{message}");
-        assert!(output.stdout.is_empty());
+        assert_eq!(output.stdout, [] as [u8; 0]);
         assert_eq!(fs::read(store.join("cluster.key")).unwrap(), key);
     }
 }

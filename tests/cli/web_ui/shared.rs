@@ -196,7 +196,7 @@ fn a_change_affects_only_the_memory_that_it_names() {
         parse(&send("change", delete).1)["shared_matches"][0]["count"],
         2
     );
-    assert!(texts_in(&served, "personal").is_empty());
+    assert_eq!(texts_in(&served, "personal"), [] as [String; 0]);
     assert_eq!(texts_in(&served, "team"), ["Uses MySQL"]);
     let deleted = |query: &str| {
         parse(&get(&served, &format!("/deleted.json{query}")).1)["deleted"]["shown"].take()
@@ -375,7 +375,7 @@ fn a_topic_is_erased_in_one_memory_at_a_time() {
     browser.wait_for("dialog[open]", "from the machines of all members of team?");
     browser.click("dialog button", "Erase permanently");
     browser.wait_for("#done", "Erased 2 facts");
-    assert!(texts(&find(&served, &[])).is_empty());
+    assert_eq!(texts(&find(&served, &[])), [] as [&str; 0]);
 }
 
 #[test]

@@ -147,7 +147,7 @@ fn a_refusal_changes_no_file() {
     let before = read_all();
     let error = Store::open(&path).err().unwrap();
     assert!(error.to_string().contains("different histories"), "{error}");
-    assert!(read_all() == before);
+    assert_eq!(read_all(), before);
 }
 
 #[test]

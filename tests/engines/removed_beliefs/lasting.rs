@@ -10,7 +10,7 @@ use super::{NONE, Node, rain};
 use crate::support::pull;
 
 fn last_year(id: &str, episodes: Range<usize>) -> Observation {
-    rain(id, episodes).at(SystemTime::now() - Duration::from_secs(365 * 86_400))
+    rain(id, episodes).at(SystemTime::now() - Duration::from_hours(8760))
 }
 
 /// Runs a test with both kinds of feed, on a node with a belief `p` of three episodes. The second

@@ -23,17 +23,17 @@ mod names;
 mod real;
 mod watch;
 
-use std::ffi::{c_char, c_int, c_uint, c_void};
+use std::ffi::{VaList, c_char, c_int, c_uint, c_void};
 
 use clock::Time;
 use real::{AT_FDCWD, AT_REMOVEDIR, O_CREAT, O_TRUNC, O_WRONLY};
 
 /// Exports C functions that forward their arguments to the hooks.
 macro_rules! hooks {
-    ($(fn $name:ident($($arg:ident: $type:ty),*) -> $result:ty = $to:expr;)+) => { $(
+    ($(fn $name:ident($($parameters:tt)*) -> $result:ty = $to:expr;)+) => { $(
         #[doc = concat!("As `", stringify!($name), "` of the C library.")]
         #[unsafe(no_mangle)]
-        pub unsafe extern "C" fn $name($($arg: $type),*) -> $result {
+        pub unsafe extern "C" fn $name($($parameters)*) -> $result {
             // SAFETY: the caller upholds the contract of the C function.
             unsafe { $to }
         }
@@ -42,17 +42,27 @@ macro_rules! hooks {
 
 const CREATES: c_int = O_WRONLY | O_CREAT | O_TRUNC;
 
-// On 64-bit Linux, the variadic argument of `open` and `fcntl` is passed like a fixed third
-// argument.
+/// Returns the mode of a call to `open`, which has one only if it may create a file.
+unsafe fn mode(flags: c_int, mut arguments: VaList) -> c_uint {
+    // `O_TMPFILE` consists of this bit and `O_DIRECTORY`, whose value depends on the processor.
+    const TMPFILE_BIT: c_int = 0o20_000_000;
+    if flags & (O_CREAT | TMPFILE_BIT) == 0 {
+        return 0;
+    }
+    // SAFETY: with these flags, the caller must pass a mode.
+    unsafe { arguments.next_arg() }
+}
+
+// On 64-bit Linux, the variadic argument of `fcntl` is passed like a fixed third argument.
 hooks! {
-    fn open(path: *const c_char, flags: c_int, mode: c_uint) -> c_int
-        = names::openat(AT_FDCWD, path, flags, mode);
-    fn open64(path: *const c_char, flags: c_int, mode: c_uint) -> c_int
-        = names::openat(AT_FDCWD, path, flags, mode);
-    fn openat(dir: c_int, path: *const c_char, flags: c_int, mode: c_uint) -> c_int
-        = names::openat(dir, path, flags, mode);
-    fn openat64(dir: c_int, path: *const c_char, flags: c_int, mode: c_uint) -> c_int
-        = names::openat(dir, path, flags, mode);
+    fn open(path: *const c_char, flags: c_int, rest: ...) -> c_int
+        = names::openat(AT_FDCWD, path, flags, mode(flags, rest));
+    fn open64(path: *const c_char, flags: c_int, rest: ...) -> c_int
+        = names::openat(AT_FDCWD, path, flags, mode(flags, rest));
+    fn openat(dir: c_int, path: *const c_char, flags: c_int, rest: ...) -> c_int
+        = names::openat(dir, path, flags, mode(flags, rest));
+    fn openat64(dir: c_int, path: *const c_char, flags: c_int, rest: ...) -> c_int
+        = names::openat(dir, path, flags, mode(flags, rest));
     fn creat(path: *const c_char, mode: c_uint) -> c_int
         = names::openat(AT_FDCWD, path, CREATES, mode);
     fn creat64(path: *const c_char, mode: c_uint) -> c_int

@@ -9,7 +9,7 @@ use super::driver::Event;
 use super::machine::ProcessId;
 
 /// The wall-clock time at which each run starts, since the Unix epoch.
-const WALL_START: Duration = Duration::from_secs(1_800_000_000);
+const WALL_START: Duration = Duration::from_hours(500_000);
 /// Each event takes this long, so that timestamps reflect the order of events as real ones do.
 const EVENT_DURATION: Duration = Duration::from_nanos(1);
 

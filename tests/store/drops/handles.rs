@@ -155,18 +155,10 @@ fn handles_fail_after_a_drop_and_work_without_stale_state_after_an_add() {
     writer.changed_spaces(&mut seen);
     add(&writer, "s").unwrap();
     assert!(writer.changed_spaces(&mut seen).contains(&name("s")));
-    assert!(writer.dropped_spaces().is_empty());
+    assert_eq!(writer.dropped_spaces(), [] as [consilience::SpaceName; 0]);
     for space in &spaces {
         assert!(space.current_beliefs().unwrap().is_empty());
-        assert!(
-            space
-                .query()
-                .text("green")
-                .limit(5)
-                .run()
-                .unwrap()
-                .is_empty()
-        );
+        assert_eq!(space.query().text("green").limit(5).run().unwrap(), []);
         let first = space.watch(Some(cursor)).next().unwrap();
         assert_eq!(first.unwrap(), Change::Reset);
     }
@@ -328,7 +320,7 @@ fn a_shared_folder_skips_a_dropped_space_and_refills_it_after_an_add() {
     finish(&writer, "s").unwrap();
     assert_eq!(exchange(), (0, 0));
     assert_eq!(file_names(folder.path()), files);
-    assert!(store.spaces().unwrap().is_empty());
+    assert_eq!(store.spaces().unwrap(), [] as [consilience::SpaceName; 0]);
 
     add(&writer, "s").unwrap();
     assert_eq!(exchange(), (written, 0));
@@ -388,7 +380,7 @@ fn a_cached_feed_serves_no_beliefs_of_a_dropped_space() {
     let feed = store.space("s").unwrap().feed("engine").unwrap();
     let feed = consilience::CachedFeed::new(feed, |belief| Some(belief.id.clone()));
     let run = [Observation::new("tea").episodes(["e"])];
-    assert!(feed.report(run.clone(), ()).unwrap().refused.is_empty());
+    assert_eq!(feed.report(run.clone(), ()).unwrap().refused, []);
     assert_eq!(feed.snapshot().beliefs.len(), 1);
 
     drop_space(&writer_of(&store), "s");
@@ -397,6 +389,6 @@ fn a_cached_feed_serves_no_beliefs_of_a_dropped_space() {
     assert!(feed.snapshot().beliefs.is_empty());
 
     add(&writer_of(&store), "s").unwrap();
-    assert!(feed.report(run, ()).unwrap().refused.is_empty());
+    assert_eq!(feed.report(run, ()).unwrap().refused, []);
     assert_eq!(feed.snapshot().beliefs.len(), 1);
 }

@@ -101,7 +101,7 @@ pub fn propose(cli: &Cli) -> Result<()> {
 
 /// Installs the model that `argument` names, with a progress bar for each file.
 fn install(argument: Option<&Path>, directory: &ModelDirectory) -> Result<InstalledModel> {
-    let source = argument.map(ModelSource::parse).unwrap_or_default();
+    let source = argument.map_or_default(ModelSource::parse);
     let mut bar = None;
     let install = || {
         directory.install(&source, |step| match step {

@@ -16,7 +16,9 @@ use consilience_memory::semantic::ModelDirectory;
 use consilience_memory::support::files::display_name;
 use consilience_memory::support::store::{default_if_too_old, shared_spaces};
 use consilience_memory::support::time;
-use consilience_memory::{Kind, Memory, Reader, SearchResult, Searcher, Source, date, entity_name};
+use consilience_memory::{
+    Kind, Memory, Reader, SearchResult, Searcher, Source, entity_name, fact_date,
+};
 use itertools::Itertools;
 use serde_json::{Value, json};
 
@@ -308,7 +310,7 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
             row["note"] = marks.trim_end().into();
         }
         row["score"] = shortest_decimal(result.score);
-        row["date"] = json!(date(&result.pattern).map(|date| date.to_string()));
+        row["date"] = json!(fact_date(&result.pattern).map(|date| date.to_string()));
         if let Some(name) = source.label() {
             row["memory"] = name.into();
             row["author"] = json!(source.author(&result.pattern));

@@ -355,7 +355,7 @@ pub fn separate(since: Option<SystemTime>, starts: bool, cli: &Cli) -> Result<()
         None => store.maintenance().separate()?,
     };
     // Scripts expect an empty string, not null, if the store has no peer id yet.
-    let peer = peer.map(String::from).unwrap_or_default();
+    let peer = peer.map_or_default(String::from);
     cli.block("peer_id=new_peer_id", &json!({ "peer_id": peer }))?;
     if peer.is_empty() {
         say!("this store is now a node of its own. It gets a peer id when it first connects");

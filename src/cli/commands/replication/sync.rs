@@ -87,9 +87,7 @@ fn with_peer(address: &str, timeout: u64, key: ClusterKey, cli: &Cli) -> Result<
     let cause = peer.and_then(|peer| peer.failure);
     ensure(
         false,
-        cause
-            .map(|cause| format!("not in sync with the peer: {cause}"))
-            .unwrap_or_default(),
+        cause.map_or_default(|cause| format!("not in sync with the peer: {cause}")),
     )
 }
 

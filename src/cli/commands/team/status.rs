@@ -89,7 +89,7 @@ impl State {
     /// The text that follows the label.
     fn describe_age(&self) -> String {
         let describe = |seconds| format!(" as of {seconds} s ago");
-        self.age().map(describe).unwrap_or_default()
+        self.age().map_or_default(describe)
     }
 
     fn label(&self) -> &'static str {

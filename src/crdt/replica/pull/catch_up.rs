@@ -275,9 +275,7 @@ impl CatchUpClient {
 
         if !self.needed.is_empty() {
             let rest = self.needed.keys().nth(CONTENTS_MAX).copied();
-            let rest = rest
-                .map(|rest| self.needed.split_off(&rest))
-                .unwrap_or_default();
+            let rest = rest.map_or_default(|rest| self.needed.split_off(&rest));
             let requested = std::mem::replace(&mut self.needed, rest);
             let referenced = requested
                 .iter()

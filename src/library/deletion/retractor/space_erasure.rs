@@ -196,7 +196,7 @@ fn read(writer: &Writer, space: &SpaceName) -> Result<BTreeSet<EpisodeId>> {
         return Ok(BTreeSet::new());
     }
     let record = writer.get_readable(&records, &PatternId::new(space.as_str())?)?;
-    Ok(record.map(|record| record.episodes).unwrap_or_default())
+    Ok(record.map_or_default(|record| record.episodes))
 }
 
 fn write(

@@ -96,7 +96,7 @@ fn a_request_whose_removal_never_arrives_is_carried_out_when_it_expires_and_dele
         [node.clean_up(), node.clean_up()],
         [Some(PurgeDerived), None]
     );
-    assert!(node.review().progress().is_empty());
+    assert_eq!(node.review().progress(), []);
     assert_eq!(read_held(&mut node).unwrap().len(), 1);
 
     node.now += RETENTION_SECS;

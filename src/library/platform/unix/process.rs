@@ -72,7 +72,7 @@ fn state_from_ps(process: u32) -> Vec<u8> {
     let ps = Command::new("ps")
         .args(["-o", "state=", "-p", &process.to_string()])
         .output();
-    ps.map(|ps| ps.stdout).unwrap_or_default()
+    ps.map_or_default(|ps| ps.stdout)
 }
 
 #[cfg(test)]

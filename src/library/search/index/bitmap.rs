@@ -29,7 +29,7 @@ impl Bitmap {
     /// Appends the encoding of `postings`: ascending document numbers with their occurrences.
     pub fn encode(postings: &[(u32, u32)], bytes: &mut Vec<u8>) {
         let most_repeats = postings.iter().map(|(_, count)| count - 1).max();
-        let width = u32::BITS - most_repeats.unwrap_or(0).leading_zeros();
+        let width = most_repeats.unwrap_or(0).bit_width();
         let length = postings.last().map_or(0, |(last, _)| (last / 64 + 1) * 8);
         bytes.push(width.to_le_bytes()[0]);
         bytes.extend(length.to_le_bytes());

@@ -336,7 +336,6 @@ fn trim_word(word: &mut String) {
     }
     // Text without spaces is split into bigrams, so it needs no limit.
     if word.len() > WORD_MAX && !word.starts_with(is_unspaced_script) {
-        let end = (0..=WORD_MAX).rfind(|end| word.is_char_boundary(*end));
-        word.truncate(end.unwrap_or(0));
+        word.truncate(word.floor_char_boundary(WORD_MAX));
     }
 }

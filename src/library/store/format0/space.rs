@@ -124,7 +124,7 @@ impl Source<'_> {
         let mut sum = 0_u64;
         // `k` rows hold the common version vector, and `o` rows the vectors of damaged patterns.
         // `h` rows mark those patterns, and only contribute to the checksum.
-        for letter in [b'k', b'o', b'h'] {
+        for letter in *b"koh" {
             for name in self.rows.key_suffixes(&self.key(letter, &[]))?.0 {
                 let Some(value) = self.rows.get(&self.key(letter, &name))? else {
                     continue;
@@ -270,8 +270,7 @@ fn convert_description(
             ..NewDescription::default()
         });
     }
-    let mut ends = (0..=Label::MAX - '…'.len_utf8()).rev();
-    let end = ends.find(|end| label.is_char_boundary(*end)).unwrap_or(0);
+    let end = label.floor_char_boundary(Label::MAX - '…'.len_utf8());
     let short = Label::new(&format!("{}…", &label[..end]))?;
     // Texts cannot contain NUL characters.
     let text = Text::new(&label.replace('\0', "\u{fffd}"))?;

@@ -90,14 +90,14 @@ impl Repository {
             settings(&config, "[remote ", "url").min_by_key(|(name, _)| *name != "origin")?;
 
         let home = env::home_dir();
-        let global = home.as_deref().map(global_config).unwrap_or_default();
+        let global = home.as_deref().map_or_default(global_config);
         let rewrites = [&global, &config]
             .into_iter()
             .flat_map(|config| settings(config, "[url ", "insteadOf"));
         let rewrites = rewrites.map(|(replacement, prefix)| (prefix.into(), replacement.into()));
         let aliases = Aliases {
             rewrites: rewrites.take(REWRITES_MAX).collect(),
-            hosts: home.as_deref().map(Hosts::read).unwrap_or_default(),
+            hosts: home.as_deref().map_or_default(Hosts::read),
         };
         Remote::new(url, &aliases)
     }

@@ -13,7 +13,7 @@ use super::matches::{EntityMatch, FACTS_PER_ENTITY, asks_for_all};
 use super::output::{EXCERPT_CHARS, ToolOutput, as_text, item_size, reserve_bytes};
 use super::routing::Source;
 use crate::graph::pattern::{Relation, SortKey, text};
-use crate::graph::provenance::date;
+use crate::graph::provenance::fact_date;
 use crate::graph::view::{Entity, EntityView};
 use crate::support::lead_in::excerpt;
 
@@ -203,7 +203,7 @@ impl<'a> ShownEntity<'a> {
             shown.entity.observations.push(observation);
             shown.authors.extend(author);
             if query.is_some() {
-                let date = date(observations[index]).map(|date| date.to_string());
+                let date = fact_date(observations[index]).map(|date| date.to_string());
                 shown.entity.dates.push(date.unwrap_or_default());
             }
         }

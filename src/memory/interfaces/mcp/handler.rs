@@ -1,5 +1,6 @@
 //! Answers MCP requests, independently of the transport.
 
+use std::future::ready;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 use std::thread;
@@ -111,30 +112,33 @@ impl ServerHandler for Handler {
             .with_instructions(INSTRUCTIONS)
     }
 
-    async fn list_tools(&self, _: Page, _: Context) -> McpResult<ListToolsResult> {
+    fn list_tools(&self, _: Page, _: Context) -> impl Future<Output = McpResult<ListToolsResult>> {
         let tools: Vec<Tool> = serde_json::from_str(tools::DEFINITIONS_JSON)
             .expect("tools.json is validated by a test");
-        Ok(ListToolsResult::with_all_items(tools))
+        ready(Ok(ListToolsResult::with_all_items(tools)))
     }
 
-    async fn list_prompts(&self, _: Page, _: Context) -> McpResult<ListPromptsResult> {
-        Ok(ListPromptsResult::with_all_items(prompts::list()))
+    fn list_prompts(
+        &self,
+        _: Page,
+        _: Context,
+    ) -> impl Future<Output = McpResult<ListPromptsResult>> {
+        ready(Ok(ListPromptsResult::with_all_items(prompts::list())))
     }
 
-    async fn get_prompt(
+    fn get_prompt(
         &self,
         request: GetPromptRequestParams,
         _: Context,
-    ) -> McpResult<GetPromptResponse> {
+    ) -> impl Future<Output = McpResult<GetPromptResponse>> {
         let project = request
             .arguments
             .as_ref()
             .and_then(|arguments| arguments.get("project")?.as_str());
         let unknown =
             || ErrorData::invalid_params(format!("unknown prompt: {}", request.name), None);
-        prompts::get(&request.name, project)
-            .map(Into::into)
-            .ok_or_else(unknown)
+        let prompt = prompts::get(&request.name, project);
+        ready(prompt.map(Into::into).ok_or_else(unknown))
     }
 
     async fn on_roots_list_changed(&self, _: NotificationContext<RoleServer>) {
@@ -187,12 +191,16 @@ impl ServerHandler for Handler {
         .into())
     }
 
-    async fn list_resources(&self, _: Page, _: Context) -> McpResult<ListResourcesResult> {
+    fn list_resources(
+        &self,
+        _: Page,
+        _: Context,
+    ) -> impl Future<Output = McpResult<ListResourcesResult>> {
         let graph = Resource::new(RESOURCE_URI, "knowledge-graph")
             .with_title("Knowledge Graph")
             .with_description("All facts, as entities and the relations between them")
             .with_mime_type("application/json");
-        Ok(ListResourcesResult::with_all_items(vec![graph]))
+        ready(Ok(ListResourcesResult::with_all_items(vec![graph])))
     }
 
     async fn read_resource(
@@ -254,7 +262,11 @@ impl ServerHandler for Handler {
         Ok(())
     }
 
-    async fn subscribe(&self, request: SubscribeRequestParams, context: Context) -> McpResult<()> {
+    fn subscribe(
+        &self,
+        request: SubscribeRequestParams,
+        context: Context,
+    ) -> impl Future<Output = McpResult<()>> {
         let mut subscription = lock(&self.subscription);
         if request.uri == RESOURCE_URI && subscription.is_none() {
             let runtime = Handle::current();
@@ -264,14 +276,18 @@ impl ServerHandler for Handler {
                 let _ = runtime.block_on(context.peer.notify_resource_updated(update));
             }));
         }
-        Ok(())
+        ready(Ok(()))
     }
 
-    async fn unsubscribe(&self, request: UnsubscribeRequestParams, _: Context) -> McpResult<()> {
+    fn unsubscribe(
+        &self,
+        request: UnsubscribeRequestParams,
+        _: Context,
+    ) -> impl Future<Output = McpResult<()>> {
         if request.uri == RESOURCE_URI {
             *lock(&self.subscription) = None;
         }
-        Ok(())
+        ready(Ok(()))
     }
 }
 

@@ -265,7 +265,7 @@ pub fn fact(source: &Source, pattern: &Pattern) -> Value {
         "entity": entity_name(pattern),
         "observation": text(pattern),
         "firstSaid": first_recorded(pattern),
-        "lastConfirmed": pattern.last_observed().map(format_time).unwrap_or_default(),
+        "lastConfirmed": pattern.last_observed().map_or_default(format_time),
         "sources": sources.collect::<BTreeSet<_>>(),
         "confidence": pattern.confidence.map_or(0.0, |confidence| confidence.mean),
     });

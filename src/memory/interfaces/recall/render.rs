@@ -14,7 +14,7 @@ use super::outdated::Change;
 use super::projects::Origin;
 use crate::graph::pattern::{entity_name, statement};
 use crate::graph::pins::TEXT_CHARS_MAX;
-use crate::graph::provenance::date;
+use crate::graph::provenance::fact_date;
 use crate::graph::record::REMOTE_SELECTOR;
 use crate::graph::secrets::find_secret;
 use crate::search::searcher::SearchResult;
@@ -285,7 +285,7 @@ fn with_entity(fact: &Pattern, text: &str) -> String {
 }
 
 fn date_suffix(pattern: &Pattern) -> String {
-    date(pattern).map_or_else(String::new, |date| format!(" ({date})"))
+    fact_date(pattern).map_or_else(String::new, |date| format!(" ({date})"))
 }
 
 /// Joins the lines of `text` and escapes the `<` of closing tags. Other uses of `<`, as in

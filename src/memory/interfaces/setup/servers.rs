@@ -222,9 +222,7 @@ impl Editor<'_> {
         let (name, official) = fields(servers)
             .filter_map(|(name, entry)| Some((name.clone(), official(entry)?)))
             .min_by_key(|(name, _)| name != "memory")?;
-        let location = project
-            .map(|project| format!(" in {project}"))
-            .unwrap_or_default();
+        let location = project.map_or_default(|project| format!(" in {project}"));
         let label = format!("the official server \"{name}\"{location}");
 
         let (files, problem) = self.import_checker.check(official.memory_files(project));

@@ -69,10 +69,8 @@ pub fn has_versions(pattern: &Pattern) -> bool {
 
 /// Returns when a fact was first recorded, or `None` if another program wrote it.
 pub fn first_recorded_at(pattern: &Pattern) -> Option<SystemTime> {
-    first_recorded(pattern)
-        .parse::<Timestamp>()
-        .ok()
-        .map(Into::into)
+    let time: Timestamp = first_recorded(pattern).parse().ok()?;
+    time.try_into().ok()
 }
 
 /// Returns the source of each episode of a fact. All sessions of a client on one machine are one

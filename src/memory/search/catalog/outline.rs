@@ -53,7 +53,7 @@ impl<'a> Outline<'a> {
 impl<'a> EntityOutline<'a> {
     /// The type of the entity.
     pub fn kind(&self) -> Cow<'a, str> {
-        self.own.map(Entry::text).unwrap_or_default()
+        self.own.map_or_default(Entry::text)
     }
 
     /// Returns whether the entity's type says that it is a person.

@@ -213,9 +213,7 @@ impl Table {
             if is_inline { text } else { "" },
             relation.as_ref().map_or("", |relation| &relation.to),
             &current_records(pattern).iter().join(","),
-            &note_date(pattern)
-                .map(|date| date.to_string())
-                .unwrap_or_default(),
+            &note_date(pattern).map_or_default(|date| date.to_string()),
         ];
 
         let start = self.strings.len();

@@ -439,7 +439,7 @@ mod tests {
         wait_for_lock(&holder).unwrap();
         let mut cache = open(&directory);
         add(&mut cache, 0..1, 0..1);
-        assert!(saved(&directory).is_empty());
+        assert_eq!(saved(&directory), [] as [u16; 0]);
         drop(holder);
         add(&mut cache, 0..0, 0..1);
         assert_eq!(saved(&directory), [0]);

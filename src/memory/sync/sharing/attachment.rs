@@ -173,7 +173,7 @@ impl Attachments {
     }
 
     pub fn add_contact(&mut self, ticket: &Ticket) -> Result<()> {
-        let id = ticket.shared_key().map(|key| key.id()).unwrap_or_default();
+        let id = ticket.shared_key().map_or_default(|key| key.id());
         let entry = self.0.get_mut(&id).filter(|entry| entry.is_attached());
         let (entry, peer) = entry.zip(ticket.issuer()).ok_or_else(not_attached)?;
 

@@ -120,12 +120,13 @@ impl<T: PartialEq + Serialize + DeserializeOwned> ReplicatedList<T> {
     fn encrypt(&self, id: &str, entry: &T) -> Result<Observation> {
         let plaintext = serde_json::to_vec(&(id, entry)).map_err(io::Error::from)?;
         let hash = blake3::keyed_hash(&self.nonce_key, &plaintext);
-        let nonce = &hash.as_bytes()[..NONCE_LEN];
+        let nonce =
+            XNonce::try_from(&hash.as_bytes()[..NONCE_LEN]).expect("a nonce has this length");
         let ciphertext = self
             .cipher
-            .encrypt(XNonce::from_slice(nonce), plaintext.as_slice())
+            .encrypt(&nonce, plaintext.as_slice())
             .map_err(|_| io::Error::other("cannot encrypt a setting"))?;
-        Ok(Observation::new(HEXLOWER.encode(nonce)).text(BASE64_NOPAD.encode(&ciphertext)))
+        Ok(Observation::new(HEXLOWER.encode(&nonce)).text(BASE64_NOPAD.encode(&ciphertext)))
     }
 
     fn decrypt(&self, pattern: &Pattern) -> Option<Version<T>> {

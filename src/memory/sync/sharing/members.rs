@@ -182,7 +182,7 @@ impl Membership {
     pub fn author(&self, pattern: &Pattern) -> String {
         let times = current_episodes(pattern).filter_map(|episode| parse_episode_id(episode).1);
         let written = times.min().and_then(|time| time.parse::<Timestamp>().ok());
-        let written = written.map(SystemTime::from);
+        let written = written.and_then(|time| SystemTime::try_from(time).ok());
 
         let mut observers = pattern.observers().collect_vec();
         let dissenters = pattern.authors_of_other_texts().collect_vec();

@@ -74,7 +74,7 @@ fn another_machine_starts_each_project_with_its_own_notes() {
 
     assert!(laptop.run(&["setup", "--yes"]).contains("setup --follow"));
     laptop.run(&["mcp"]);
-    assert!(laptop.facts().is_empty());
+    assert_eq!(laptop.facts(), [] as [String; 0]);
     laptop.run(&["setup", "--yes", "--follow"]);
     assert_eq!(laptop.facts().len(), 4);
     laptop.sync(&desktop);
@@ -120,7 +120,7 @@ fn edits_and_deletions_follow_and_an_erased_fact_stays_erased() {
     machine.run(&["setup", "--undo"]);
     note(&machine, "shop", "project", "After the undo");
     machine.run(&["mcp"]);
-    assert!(machine.facts().is_empty());
+    assert_eq!(machine.facts(), [] as [String; 0]);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn an_unchanged_note_is_retracted_when_a_deletion_arrives() {
     laptop.run(&["remove", "--about", "Private", "--yes"]);
     laptop.sync(&desktop);
     desktop.run(&["mcp"]);
-    assert!(desktop.facts().is_empty());
+    assert_eq!(desktop.facts(), [] as [String; 0]);
 }
 
 #[test]

@@ -147,7 +147,7 @@ fn a_concurrent_rename_does_not_outlast_a_deletion() {
     import(&laptop, "# B\nSings");
     laptop.sync(&desktop);
     laptop.import("notes");
-    assert!(laptop.facts().is_empty());
+    assert_eq!(laptop.facts(), [] as [String; 0]);
     assert_settled(&laptop);
 }
 

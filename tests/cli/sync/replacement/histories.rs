@@ -98,7 +98,7 @@ fn report(disk: &Path, episode: &str, confidence: f64) {
     let by_id = spaces[2].feed("engine").unwrap();
     let by_meaning = spaces[3].feed("engine").unwrap().by_meaning().unwrap();
     for (feed, id) in [(by_id, "p"), (by_meaning, id)] {
-        assert!(feed.report([dated(id)]).unwrap().refused.is_empty());
+        assert_eq!(feed.report([dated(id)]).unwrap().refused, []);
     }
 }
 

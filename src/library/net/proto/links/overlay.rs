@@ -345,7 +345,7 @@ mod tests {
             })
             .open
         };
-        assert!(open(None).is_empty());
+        assert_eq!(open(None), [] as [u64; 0]);
         assert_eq!(open(Some(Extra::Suspect)), [1]);
         assert_eq!(open(Some(Extra::Any)), [2]);
     }

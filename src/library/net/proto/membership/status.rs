@@ -66,10 +66,7 @@ fn describe(node: &KnownNode<'_>, cluster: &Cluster, spaces: &Spaces, now: Now) 
             cluster.own_writes.saturating_sub(peer.confirmed_writes)
         },
         through_others,
-        zone: node
-            .info()
-            .map(|info| info.zone.clone())
-            .unwrap_or_default(),
+        zone: node.info().map_or_default(|info| info.zone.clone()),
     }
 }
 

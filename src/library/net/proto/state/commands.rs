@@ -341,8 +341,11 @@ impl Commands {
             // If a clone issued the ticket, dialing it starts a clone handshake. If this node is
             // the one that must take new ids, its network restarts, and the caller repeats the
             // command under the new id.
-            let addresses = Some(ticket.addresses).filter(|_| is_same_cluster);
-            let addresses = addresses.unwrap_or_default();
+            let addresses = if is_same_cluster {
+                ticket.addresses
+            } else {
+                Vec::new()
+            };
             self.await_clone_dials(call, addresses.len(), cx);
             for address in addresses {
                 let target = DialTarget::Address(address);
@@ -558,7 +561,7 @@ fn joined(id: PeerId, node: &Node) -> Response {
     let address = node.cluster.peers.get(&id).and_then(Peer::linked_address);
     Response::Joined(Joined {
         peer: id.to_string(),
-        address: address.map(ToString::to_string).unwrap_or_default(),
+        address: address.map_or_default(ToString::to_string),
     })
 }
 

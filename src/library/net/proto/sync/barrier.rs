@@ -231,7 +231,7 @@ impl Barriers {
 
         let position = self.seen_waves.iter().position(|(other, _)| other == wave);
         let entry = position.and_then(|position| self.seen_waves.remove(position));
-        let mut seen = entry.map(|(_, seen)| seen).unwrap_or_default();
+        let mut seen = entry.map_or_default(|(_, seen)| seen);
         spaces.retain(|space| !seen.contains(space));
         seen.extend(spaces.iter().take(SET_KEYS_MAX.saturating_sub(seen.len())));
 
@@ -734,7 +734,7 @@ fn reply_to_parent(parent: PeerId, id: u64, verdict: Verdict, cluster: &Cluster,
 }
 
 fn traffic(id: &PeerId, cluster: &Cluster) -> Traffic {
-    cluster.peers.get(id).map(Peer::traffic).unwrap_or_default()
+    cluster.peers.get(id).map_or_default(Peer::traffic)
 }
 
 fn has_other_spaces(id: &PeerId, cluster: &Cluster) -> bool {

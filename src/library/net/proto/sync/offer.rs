@@ -305,7 +305,7 @@ mod tests {
         change(&mut offered, "b", Availability::Withdrawn);
         let mut sender = OfferSender::new(PeerId::random(), None, 2);
         assert_eq!(pages(&mut sender, &offered), ["ac+", "d"]);
-        assert!(pages(&mut sender, &offered).is_empty());
+        assert_eq!(pages(&mut sender, &offered), [] as [String; 0]);
 
         change(&mut offered, "e", Availability::Unused);
         change(&mut offered, "a e", Availability::Withdrawn);

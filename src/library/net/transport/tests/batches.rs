@@ -135,7 +135,10 @@ fn a_poll_reveals_only_spaces_that_are_replicated_to_the_peer() {
         for _ in 0..6 {
             wire.receive::<Response>().await;
         }
-        assert!(wire.poll().await.is_empty());
+        assert_eq!(
+            wire.poll().await,
+            [] as [consilience_crdt::model::SpaceName; 0]
+        );
 
         store.cluster().pause_space("paused").unwrap();
         write(&store, &spaces, "second");
@@ -170,7 +173,10 @@ fn a_poll_reports_a_change_after_a_matching_check() {
         wire.send(StreamMessage::Request(spaces[0].clone(), check))
             .await;
         assert_eq!(wire.receive::<Response>().await, Response::Equal);
-        assert!(wire.poll().await.is_empty());
+        assert_eq!(
+            wire.poll().await,
+            [] as [consilience_crdt::model::SpaceName; 0]
+        );
 
         write(&store, &spaces, "second");
         assert_eq!(wire.poll().await, spaces);

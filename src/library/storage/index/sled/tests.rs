@@ -64,16 +64,16 @@ fn a_renewal_loses_no_write_wherever_it_is_interrupted() {
         while old.is_none() {
             old = index.step_renewal().unwrap();
             write(10);
-            assert!(rows(&index) == rows(&expected));
+            assert_eq!(rows(&index), rows(&expected));
 
             index.sync().unwrap();
             let image = tempfile::tempdir().unwrap();
             copy_directory(directory.path(), image.path());
             let recovered = rows(&SledIndex::open(image.path()).unwrap());
             if index.is_in_memory() {
-                assert!(recovered.is_empty());
+                assert_eq!(recovered, [] as [Vec<u8>; 0]);
             } else {
-                assert!(recovered == rows(&expected));
+                assert_eq!(recovered, rows(&expected));
             }
 
             let entries = directory::entries(image.path()).unwrap();
@@ -94,7 +94,7 @@ fn clearing_the_index_fails_its_renewal() {
 
     index.clear().unwrap();
     assert!(index.step_renewal().is_err());
-    assert!(rows(&index).is_empty());
+    assert_eq!(rows(&index), [] as [Vec<u8>; 0]);
 }
 
 #[test]

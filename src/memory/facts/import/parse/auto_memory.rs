@@ -162,7 +162,7 @@ fn adds_to(name: &str, heading: &str) -> bool {
 fn modified(path: &Path) -> Option<Date> {
     Some(
         timestamp(path.metadata().ok()?.modified().ok()?)?
-            .to_zoned(TimeZone::system())
+            .to_zoned_datetime(TimeZone::system())
             .date(),
     )
 }

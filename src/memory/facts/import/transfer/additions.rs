@@ -420,9 +420,7 @@ impl<'a> Writer<'a> {
             tag,
             time,
         };
-        let (text, item) = line
-            .map(|line| (line.text, line.item()))
-            .unwrap_or_default();
+        let (text, item) = line.map_or_default(|line| (line.text, line.item()));
         Some(vec![citation.episode(id, &entity.name, text, item)])
     }
 

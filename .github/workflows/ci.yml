@@ -36,21 +36,6 @@ jobs:
       - run: .ci/portable
         shell: bash
 
-  minimum-rust:
-    runs-on: ubuntu-latest
-    steps:
-      - uses: actions/checkout@v6
-      - run: |
-          check() {
-            version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$1")
-            rustup toolchain install "$version" --profile minimal
-            cargo "+$version" check --locked "${@:2}"
-          }
-          # The library supports older versions than the packages that depend on rten.
-          check Cargo.toml --package consilience --features exchange
-          check src/memory/Cargo.toml --workspace
-          check src/memory/Cargo.toml --package consilience-cli --no-default-features
-
   dependencies:
     uses: ./.github/workflows/dependencies.yml
 

@@ -11,5 +11,5 @@ jobs:
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/rust
-      - run: cargo install --locked cargo-deny@0.19.0
+      - run: cargo install --locked cargo-deny@0.22.3
       - run: cargo deny --locked check

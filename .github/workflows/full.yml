@@ -23,6 +23,9 @@ jobs:
           # The part `versions` builds an earlier commit.
           fetch-depth: 0
       - uses: ./.github/actions/rust
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       # Root is needed for the tests that use network namespaces.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/full ${{ matrix.part }}
 
@@ -34,6 +37,9 @@ jobs:
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/rust
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/soak 60
       - if: failure()
         uses: actions/upload-artifact@v7

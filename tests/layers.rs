@@ -40,7 +40,7 @@ const LAYERS: [&str; 24] = [
 /// The top-level modules of the package `crdt`, in the same order.
 const CRDT_LAYERS: [&str; 2] = ["model", "replica"];
 /// The top-level modules of the package `memory`, in the same order.
-const MEMORY_LAYERS: [&str; 8] = [
+const MEMORY_LAYERS: [&str; 9] = [
     "error",
     "platform",
     "support",
@@ -49,6 +49,7 @@ const MEMORY_LAYERS: [&str; 8] = [
     "facts",
     "sync",
     "interfaces",
+    "compat",
 ];
 /// The most Rust files side by side. A directory that needs more holds several features.
 const FILES_PER_DIRECTORY_MAX: usize = 20;

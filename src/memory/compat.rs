@@ -3,7 +3,7 @@
 use consilience::Pattern;
 use jiff02::civil::Date;
 
-use crate::fact_date;
+use crate::graph::provenance::fact_date;
 
 /// Returns the local date of a fact as a type of jiff 0.2.
 #[deprecated(note = "use `fact_date`, which returns a date of jiff 1")]

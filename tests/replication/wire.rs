@@ -234,6 +234,24 @@ fn messages_match_their_golden_bytes() {
     assert_golden("wire.txt", &text);
 }
 
+/// Versions of the LZ4 encoder choose different matches for the same bytes.
+#[test]
+fn a_frame_that_an_earlier_version_has_compressed_is_read() {
+    let hex = "\
+        ee000000010168010000f02c81a165c501629692cf910a2dec89025cc10100a47261696e9392a372756ea477\
+        616c6b9501ce30000000ce4000000002cf0000018bcfe5680093b01c008073206166746572203300f712c410\
+        ed3891e18d2cc76f127e09e1e328a91c028081a166c4080000003f000080be66006202ced13ec3fa6a00a791\
+        a47377696dc0c080c087006203ce388c2c8f21004690c0c0813b002101923c005081a1739391a40028c2c238\
+        006204ce0d55aaf438001f91bf00090123000fb300000e6a0028a16161006105ce24800ac53e00569390c0c0\
+        829900210292b40026a1611300a00492ce24800ac5a161c0";
+    let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+    let frame: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+
+    let response: Response = Assembler::default().push(&frame).unwrap().unwrap();
+    assert!(matches!(response, Response::Events(_)));
+    assert!(responses().contains(&response));
+}
+
 #[test]
 fn changes_from_a_newer_version_are_reported() {
     let mut replica = replica(2);

@@ -111,7 +111,7 @@ impl Node for IrohNode {
     fn write(&mut self, batch: Vec<Pattern>) -> Result<()> {
         self.runtime.block_on(async {
             let add = async |pattern: Pattern| {
-                let content = postcard::to_stdvec(&pattern)?;
+                let content = postcard::to_vec(&pattern)?;
                 let size = content.len() as u64;
                 // The tag keeps the blob alive until an entry refers to it.
                 let tag = self.blobs.add_bytes(content).temp_tag().await?;
@@ -150,7 +150,7 @@ impl Node for IrohNode {
     }
 
     fn expect(&mut self, patterns: &Patterns) -> Result<()> {
-        let hash = |pattern| Ok(Hash::new(postcard::to_stdvec(&pattern)?));
+        let hash = |pattern| Ok(Hash::new(postcard::to_vec(&pattern)?));
         self.missing = patterns.iter().map(hash).collect::<Result<_>>()?;
         Ok(())
     }
@@ -224,7 +224,7 @@ impl Tenants for IrohNode {
     fn report(&mut self, tenant: usize, updates: &[Update]) -> Result<()> {
         let (hash, size) = (Hash::new(SHARED_CONTENT), SHARED_CONTENT.len() as u64);
         for update in updates {
-            let key = postcard::to_stdvec(update)?;
+            let key = postcard::to_vec(update)?;
             let written = self.tenants[tenant].set_hash(self.author, key, hash, size);
             self.runtime.block_on(written)?;
         }

@@ -5,7 +5,6 @@
 //! message size, because only it sees the raw data.
 
 mod batch;
-mod behaviour;
 mod channel;
 mod clone_handshake;
 mod connections;
@@ -39,7 +38,6 @@ use libp2p::{Multiaddr, PeerId, Swarm, gossipsub, identify, mdns};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{timeout, timeout_at};
 
-use self::behaviour::{Behaviour, BehaviourEvent};
 use self::channel::Shared;
 use self::clone_handshake::Handshakes;
 use self::connections::Connections;
@@ -54,6 +52,7 @@ use self::listen::LocalAddresses;
 pub use self::listen::{DEFAULT_PORT, Ports, available, listening_addresses, unsupported_address};
 use self::meter::Meter;
 use self::outbound::Work;
+use self::swarm::{Behaviour, BehaviourEvent};
 #[cfg(feature = "internals")]
 pub use self::sync::{PROTOCOLS, Version};
 use self::tasks::Tasks;

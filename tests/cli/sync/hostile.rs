@@ -13,7 +13,6 @@ mod checks;
 pub mod member;
 mod offers;
 mod overlay;
-mod protocols;
 mod shared_topic;
 mod victim;
 pub mod wire;

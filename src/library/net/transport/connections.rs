@@ -9,8 +9,8 @@ use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionError, ConnectionId as SwarmId, DialError};
 use libp2p::{Multiaddr, PeerId, Swarm};
 
-use super::behaviour::Behaviour;
 use super::meter::{Counter, Meter};
+use super::swarm::Behaviour;
 use crate::net::error::root_cause;
 use crate::net::proto::links::address::without_peer;
 use crate::net::proto::{Attempt, Connected, ConnectionId, DialId, DialTarget, Input};

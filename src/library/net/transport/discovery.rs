@@ -9,8 +9,8 @@ use libp2p::mdns::tokio::Behaviour as Mdns;
 use libp2p::swarm::{FromSwarm, NetworkBehaviour, NewListenAddr, ToSwarm};
 use libp2p::{Multiaddr, PeerId, Swarm, mdns};
 
-use super::behaviour::Behaviour;
 use super::event::{Event, EventSender};
+use super::swarm::Behaviour;
 use super::tasks::Tasks;
 use crate::net::proto::Input;
 

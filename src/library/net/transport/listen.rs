@@ -8,7 +8,7 @@ use std::{io, mem};
 use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, Swarm, TransportError};
 
-use super::behaviour::Behaviour;
+use super::swarm::Behaviour;
 use crate::net::error::{invalid, root_cause};
 use crate::net::proto::Input;
 use crate::net::proto::links::address::{alternate_families, ip_and_port, is_local, remember, tcp};

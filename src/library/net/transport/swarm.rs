@@ -11,6 +11,11 @@
 //! A node pulls from a peer once it has received the peer's `identify` message and its `Hello`. See
 //! `sync.rs` for the sync streams, and `gossip.rs` for gossip.
 
+#![expect(
+    unreachable_code,
+    reason = "`derive(NetworkBehaviour)` converts values of a type that has none"
+)]
+
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -27,10 +32,11 @@ use libp2p::gossipsub::{
 use libp2p::identity::Keypair;
 use libp2p::multiaddr::Protocol;
 use libp2p::pnet::{PnetConfig, PnetOutput, PreSharedKey};
-use libp2p::{Multiaddr, Swarm, SwarmBuilder, Transport, identify, noise, ping, tcp};
+use libp2p::swarm::NetworkBehaviour;
+use libp2p::swarm::behaviour::toggle::Toggle;
+use libp2p::{Multiaddr, Swarm, SwarmBuilder, Transport, identify, mdns, noise, ping, tcp};
 use tokio::sync::{oneshot, watch};
 
-use super::behaviour::Behaviour;
 use super::event::{EventSender, Socket};
 use super::gate::Gate;
 use super::meter::{Counter, Meter};
@@ -85,6 +91,21 @@ const MESSAGE_ID_LENGTH: usize = 16;
 
 pub type Gossipsub =
     gossipsub::Behaviour<IdentityTransform, MaxCountSubscriptionFilter<TopicLength>>;
+
+/// All protocols. The first two can refuse a connection before the others see it.
+#[derive(NetworkBehaviour)]
+pub struct Behaviour {
+    pub limits: connection_limits::Behaviour,
+    pub gate: Gate,
+    pub identify: identify::Behaviour,
+    pub ping: ping::Behaviour,
+    pub gossip: Toggle<Gossipsub>,
+    /// Enabled later by `discovery.rs`.
+    pub mdns: Toggle<mdns::tokio::Behaviour>,
+    /// A second instance, because each handles only one IP version.
+    pub mdns_v6: Toggle<mdns::tokio::Behaviour>,
+    pub streams: libp2p_stream::Behaviour,
+}
 
 /// Creates the swarm. Must run inside a tokio runtime.
 pub fn build(

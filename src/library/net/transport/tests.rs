@@ -14,10 +14,9 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use super::behaviour::{Behaviour, BehaviourEvent};
 use super::clone_handshake;
 use super::meter::Meter;
-use super::swarm;
+use super::swarm::{self, Behaviour, BehaviourEvent};
 use super::sync::PROTOCOLS;
 use crate::net::proto::membership::roster::{BATCH_MAX, Heartbeat};
 use crate::net::proto::wire::{ControlMessage, EarlierHello, StreamMessage};

@@ -1,5 +1,10 @@
 //! A peer that has the cluster key and sends arbitrary messages for a test.
 
+#![expect(
+    unreachable_code,
+    reason = "`derive(NetworkBehaviour)` converts values of a type that has none"
+)]
+
 use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
@@ -8,7 +13,7 @@ use futures::{AsyncReadExt, AsyncWriteExt, StreamExt};
 use libp2p::core::upgrade::Version;
 use libp2p::identity::Keypair;
 use libp2p::pnet::{PnetConfig, PreSharedKey};
-use libp2p::swarm::SwarmEvent;
+use libp2p::swarm::{NetworkBehaviour, SwarmEvent};
 use libp2p::{
     Multiaddr, PeerId, Stream, StreamProtocol, SwarmBuilder, Transport, identify, noise, ping, tcp,
     yamux,
@@ -19,7 +24,6 @@ use serde::de::IgnoredAny;
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
-use super::protocols::Protocols;
 use super::wire::{Protocol, Request, decode, hello_with, requested, response, subscription};
 use super::{LIMIT, SPACE};
 
@@ -153,6 +157,14 @@ impl Target {
             _connection: connection,
         })
     }
+}
+
+/// The libp2p protocols that a member needs for the victim to pull from it.
+#[derive(NetworkBehaviour)]
+struct Protocols {
+    identify: identify::Behaviour,
+    ping: ping::Behaviour,
+    streams: libp2p_stream::Behaviour,
 }
 
 /// A connected peer that has the cluster key and can send arbitrary messages.

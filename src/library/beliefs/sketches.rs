@@ -133,11 +133,11 @@ pub fn products<S: Simd>(
     group: &[[i16; LANES]],
     start: &[i16; LANES],
 ) -> [[i16; LANES]; LEADER_BATCH] {
-    match simd.level() {
-        #[cfg(target_arch = "x86_64")]
-        Level::Avx2(avx2) => products_avx2(avx2, leaders, group, start),
-        _ => products_portable(simd, leaders, group, start),
+    #[cfg(target_arch = "x86_64")]
+    if let Some(avx2) = simd.level().as_avx2() {
+        return products_avx2(avx2, leaders, group, start);
     }
+    products_portable(simd, leaders, group, start)
 }
 
 #[inline(always)]

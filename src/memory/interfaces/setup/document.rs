@@ -127,7 +127,14 @@ pub fn changed_range<'a>(old: &'a [Value], new: &'a [Value]) -> (usize, &'a [Val
 
 fn parse_json(text: &str) -> Result<(CstRootNode, CstObject), String> {
     let text = if text.trim().is_empty() { "{}\n" } else { text };
-    let root = CstRootNode::parse(&mask_surrogates(text), &ParseOptions::default());
+    // These extensions of JSON5 would hide mistakes, such as a single backslash in a path.
+    let options = ParseOptions {
+        allow_bare_decimal_point_numbers: false,
+        allow_non_finite_numbers: false,
+        allow_extended_string_escapes: false,
+        ..ParseOptions::default()
+    };
+    let root = CstRootNode::parse(&mask_surrogates(text), &options);
     let root = root.map_err(|error| error.to_string())?;
     let object = root.object_value().ok_or("expected a JSON object")?;
     Ok((root, object))
@@ -333,6 +340,19 @@ fn to_toml_value(value: &Value) -> toml_edit::Value {
                 .iter()
                 .map(|(key, value)| (key, to_toml_value(value)));
             fields.collect::<InlineTable>().into()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_numbers_and_escapes_are_refused() {
+        assert!(parse_json(r#"{"a": "C:\\venv", /* a comment */ "b": 0.5,}"#).is_ok());
+        for text in [r#"{"a": NaN}"#, r#"{"a": .5}"#, r#"{"a": "C:\venv"}"#] {
+            assert!(parse_json(text).is_err(), "{text}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The extension module `consilience._native`, which the `consilience` package re-exports.
 //!
-//! The module uses the system allocator. mimalloc 3.3, which the binary uses, crashes the process
-//! if the module is first imported on a thread that then ends.
+//! The module uses the system allocator. The binary uses mimalloc, whose version 3.3 crashed the
+//! process if the module was first imported on a thread that then ended.
 
 mod calls;
 mod changes;

@@ -98,6 +98,14 @@ fn a_write_waits_for_one_turn_of_an_import_however_long_that_has_run() {
 }
 
 #[test]
+fn a_write_does_not_wait_for_an_import_that_started_in_the_same_batch() {
+    for seed in [1145, 1201, 37_253_700] {
+        let cost = measure(seed, 2, None, beside_import(4, false));
+        assert!(cost.time <= Duration::from_secs(12));
+    }
+}
+
+#[test]
 fn without_yielding_a_write_waits_for_the_whole_import() {
     let cost = measure(1, 2, Some(Safeguard::YieldLinks), beside_import(4, true));
     assert!(cost.time >= DOWNLOAD);

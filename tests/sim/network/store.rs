@@ -246,9 +246,14 @@ impl Delta {
         Comparison::new(&known, &self.target).missing_here
     }
 
+    /// Whether the events need several frames of `count` events.
+    pub fn is_split_at(&self, count: u64) -> bool {
+        self.event_count() > count && self.encoded.is_empty()
+    }
+
     /// Splits off the first `count` events, unless there are no more than that.
     pub fn split_first(&mut self, mut count: u64) -> Option<Self> {
-        if self.event_count() <= count || !self.encoded.is_empty() {
+        if !self.is_split_at(count) {
             return None;
         }
         let base = self.base.clone();

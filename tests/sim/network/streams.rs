@@ -3,8 +3,8 @@
 //! Each node opens one stream to each neighbor, and reopens it after a failure. The stream carries
 //! the node's description, control messages, polls and batches of pulls. A poll or a batch takes
 //! one round trip, during which messages wait. A long answer takes several frames, at the rate of
-//! the link. Some batches are answered only in part, and some streams have
-//! no polls, like those to an earlier version.
+//! the link, and the other pulls of its batch are deferred. Some batches are answered only in part,
+//! and some streams have no polls, like those to an earlier version.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -268,6 +268,7 @@ impl Simulation {
             }
             Frame::Changed(changed) if is_outbound => self.end_poll(node, peer, changed),
             Frame::Events(space, delta) if is_outbound => {
+                self.defer_other_pulls(node, peer, &space);
                 let link = self.link(node, peer);
                 if link.timer.is_none() || link.timer != link.abort_timer {
                     self.set_link_timer(node, peer, PULL_TIMEOUT);
@@ -340,6 +341,11 @@ impl Simulation {
             });
         }
 
+        let is_long = |(_, answer): &(_, Answer)| answer.delta.is_split_at(FRAME_EVENTS);
+        if let Some(long) = answers.iter().position(is_long) {
+            answers = vec![answers.swap_remove(long)];
+        }
+
         self.send_answers(node, peer, stream, answers);
         for input in inputs {
             self.handle(node, input);
@@ -369,6 +375,24 @@ impl Simulation {
         self.send_frame(node, stream, frame);
         let delay = self.machines[node].frame_time;
         self.schedule(node, delay, Event::SendAnswers(peer, stream, answers));
+    }
+
+    /// Ends the pulls that share a batch with the `long` one. The real transport ends them after
+    /// their checks, or defers them when the batch has used up its time.
+    fn defer_other_pulls(&mut self, node: usize, peer: PeerId, long: &SpaceName) {
+        let Some((Work::Pull(spaces), started)) = &mut self.link(node, peer).running else {
+            return;
+        };
+        let others = spaces.extract_if(.., |space| space != long);
+        let pulled = Pulled {
+            peer,
+            started: *started,
+            comparing: Duration::ZERO,
+            results: others.map(|space| (space, PullResult::Deferred)).collect(),
+        };
+        if !pulled.results.is_empty() {
+            self.handle(node, Input::Pulled(pulled));
+        }
     }
 
     /// Whether any node is waiting for the answer to a pull or a poll.

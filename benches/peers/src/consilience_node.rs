@@ -74,10 +74,7 @@ impl Node for ConsilienceNode {
     fn read(&mut self, id: &str) -> Result<Option<Pattern>> {
         Ok(self.space.get(id)?.map(|pattern| Pattern {
             id: id.into(),
-            label: pattern
-                .label
-                .map(|label| label.to_string())
-                .unwrap_or_default(),
+            label: pattern.label.map_or_default(|label| label.to_string()),
             episodes: pattern.episodes.iter().map(ToString::to_string).collect(),
             embedding: pattern.embedding.unwrap_or_default(),
         }))
@@ -116,7 +113,7 @@ impl Tenants for ConsilienceNode {
     fn count(&mut self, tenants: usize) -> Result<usize> {
         let mut count = 0;
         for tenant in 0..tenants {
-            for pattern in self.store.space(tenant_name(tenant))?.iter() {
+            for pattern in &self.store.space(tenant_name(tenant))? {
                 count += pattern?.episodes.len();
             }
         }

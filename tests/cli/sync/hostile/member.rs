@@ -2,7 +2,7 @@
 
 #![expect(
     unreachable_code,
-    reason = "`derive(NetworkBehaviour)` converts values of a type that has none"
+    reason = "`derive(NetworkBehaviour)` generates code for uninhabited event types"
 )]
 
 use std::path::Path;

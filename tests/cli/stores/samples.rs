@@ -25,6 +25,7 @@ const SAMPLES: &[&str] = &[
     "v4/ceb84fb8",
     "v4/8c3b829a",
     "v4/b2a891f0",
+    "v4/fd9031db",
 ];
 /// Part of the text of a pattern that each sample has erased.
 const ERASED_TEXT: &str = "zq7xw41";

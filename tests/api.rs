@@ -1,17 +1,18 @@
 //! Tests the size of the public API, and the handles that `Store` and `Space` lead to.
 
 mod conventions;
-mod deprecated;
 mod earlier_version;
 mod filters;
 mod json;
 mod queries;
+mod stored_values;
 mod streams;
+mod types;
 
 use std::fs;
 use std::path::Path;
 
-use consilience::{Error, ErrorKind, Observation, PeerId, Store};
+use consilience::{Conflict, Error, ErrorKind, Observation, PeerId, Store};
 
 use self::earlier_version::EarlierVersion;
 
@@ -19,8 +20,6 @@ use self::earlier_version::EarlierVersion;
 struct Method {
     name: String,
     is_hidden: bool,
-    is_deprecated: bool,
-    is_in_compat: bool,
 }
 
 /// Collects the methods in the `impl` blocks of `type_name`. Relies on the layout of `rustfmt`.
@@ -46,8 +45,6 @@ fn public_methods(path: &Path, type_name: &str, methods: &mut Vec<Method>) {
             methods.push(Method {
                 name: signature.split(['(', '<']).next().unwrap().into(),
                 is_hidden: is_block_hidden || attributes.contains("#[doc(hidden)]"),
-                is_deprecated: attributes.contains("#[deprecated"),
-                is_in_compat: path.parent().unwrap().ends_with("compat"),
             });
         }
     }
@@ -72,14 +69,6 @@ fn store_and_space_have_at_most_25_documented_methods() {
         let names: Vec<String> = documented.map(|method| method.name).collect();
         assert!(names.contains(&known.into()) && names.contains(&"dump".into()));
         assert!(names.len() <= 25, "{type_name}: {names:?}");
-    }
-}
-
-#[test]
-fn deprecated_methods_are_hidden_and_in_the_compat_module() {
-    for method in ["Store", "Space"].into_iter().flat_map(methods_of) {
-        assert_eq!(method.is_deprecated, method.is_in_compat, "{}", method.name);
-        assert!(method.is_hidden || !method.is_deprecated, "{}", method.name);
     }
 }
 
@@ -262,6 +251,45 @@ fn the_trash_removes_nothing_if_a_pattern_is_too_large_to_keep() {
     assert_eq!(error.kind(), ErrorKind::Invalid);
     assert!(error.to_string().contains("\"large\""), "{error}");
     assert_eq!(space.len().unwrap(), 2);
+}
+
+#[test]
+fn conflicts_are_sorted_by_evidence_and_resolved_by_a_new_description() {
+    let [a, b] = [(); 2].map(|()| Store::in_memory().unwrap().space("s").unwrap());
+    for (space, vector) in [(&a, [1.0, -1.0]), (&b, [-1.0, 1.0])] {
+        let queue = Observation::new("queue").episodes(["1"]);
+        let tea = Observation::new("tea").episodes(["2", "3"]);
+        let observations = [queue, tea].map(|observation| observation.vector(&vector));
+        space.observe_all(observations).unwrap();
+    }
+    // Another meaning for the same episodes is no conflict.
+    let coffee = Observation::new("coffee").episodes(["2", "3"]);
+    a.observe(coffee.vector(&[1.0, 1.0])).unwrap();
+    crate::support::pull(&a, &b);
+
+    let conflict = |id: &str| Conflict::Descriptions(id.try_into().unwrap());
+    assert_eq!(
+        a.inspect().conflicts().unwrap(),
+        ["tea", "queue"].map(conflict)
+    );
+    a.observe(Observation::new("tea").vector(&[0.0, 1.0]))
+        .unwrap();
+    assert_eq!(a.inspect().conflicts().unwrap(), ["queue"].map(conflict));
+}
+
+#[test]
+fn a_store_that_was_never_connected_separates_without_a_peer_id() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::open(directory.path()).unwrap();
+    store.space("s").unwrap().cite("p", ["e"]).unwrap();
+
+    let maintenance = store.maintenance();
+    assert_eq!(maintenance.separate(), Ok(None));
+    assert_eq!(
+        maintenance.separate_since(std::time::SystemTime::now()),
+        Ok(None)
+    );
+    assert_eq!(maintenance.incarnations().unwrap(), []);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The top-level modules, lowest layer first. Each may use only those before it.
-const LAYERS: [&str; 24] = [
+const LAYERS: [&str; 23] = [
     "platform",
     "pool",
     "similarity",
@@ -34,13 +34,12 @@ const LAYERS: [&str; 24] = [
     "net",
     "monitor",
     "host",
-    "compat",
     "testing",
 ];
 /// The top-level modules of the package `crdt`, in the same order.
 const CRDT_LAYERS: [&str; 2] = ["model", "replica"];
 /// The top-level modules of the package `memory`, in the same order.
-const MEMORY_LAYERS: [&str; 9] = [
+const MEMORY_LAYERS: [&str; 8] = [
     "error",
     "platform",
     "support",
@@ -49,7 +48,6 @@ const MEMORY_LAYERS: [&str; 9] = [
     "facts",
     "sync",
     "interfaces",
-    "compat",
 ];
 /// The most Rust files side by side. A directory that needs more holds several features.
 const FILES_PER_DIRECTORY_MAX: usize = 20;

@@ -2,9 +2,6 @@
 #![allow(clippy::unwrap_used, clippy::format_push_string, missing_docs)]
 
 mod api;
-#[allow(deprecated)]
-#[expect(clippy::assert_is_empty, reason = "these tests are never edited")]
-mod compatible;
 mod durability;
 mod engines;
 mod fuzz;
@@ -18,6 +15,3 @@ mod store;
 mod support;
 #[cfg(all(unix, feature = "net"))]
 mod whole_store;
-
-// For `compatible.rs`, which must not change.
-use self::support::contains;

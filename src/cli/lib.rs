@@ -14,7 +14,6 @@
 
 mod arguments;
 mod commands;
-mod compat;
 mod failure;
 mod node;
 mod options;
@@ -42,8 +41,6 @@ use commands::replication::{
     cluster, exchange, forget, join, placement, remote, serve, service, status, sync,
 };
 use commands::{demo, diff, maintenance, team};
-#[doc(hidden)]
-pub use compat::Syncing;
 use failure::{Code, Failure, Result};
 use options::Cli;
 use stores::shared;

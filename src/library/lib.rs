@@ -171,7 +171,6 @@
 
 // The `internals` feature exposes private modules to tests.
 mod beliefs;
-mod compat;
 mod deletion;
 mod directory;
 #[cfg(not(feature = "internals"))]
@@ -229,9 +228,6 @@ mod writer;
 pub mod writer;
 
 pub use beliefs::{BeliefSummaries, BeliefSummary, Beliefs, CurrentBelief};
-#[allow(deprecated)]
-pub use compat::{Belief, Query};
-pub use compat::{Conflict, PatternGroup};
 #[doc(inline)]
 pub use consilience_crdt::model::{
     Contribution, Digest, EpisodeId, Field, FieldValue, Label, Metadata, Pattern, PatternId,
@@ -265,18 +261,15 @@ pub use spaces::Withheld;
 pub use spaces::list_spaces;
 #[cfg(feature = "net")]
 pub use spaces::{Channel, SavedSpaces, ServerLimits};
+#[doc(hidden)]
+pub use store::NodeNames;
 #[cfg(feature = "net")]
 #[doc(hidden)]
 pub use store::SpacePolicy;
-// Earlier versions exported this name.
-#[doc(hidden)]
-pub use platform::make_durable;
-#[doc(hidden)]
-pub use store::NodeNames;
 pub use store::{
-    BeliefHit, Change, Cluster, FeedCounters, Forgotten, HeldBack, Hit, Inspector, Maintenance,
-    Observation, OpenOptions, Overlaps, Patterns, PeerId, QueryBuilder, Replication, Retired,
-    Space, Store, Ticket, Trash, Versions, Watch, WatchStream,
+    BeliefHit, Change, Cluster, Conflict, FeedCounters, Forgotten, HeldBack, Hit, Inspector,
+    Maintenance, Observation, OpenOptions, Overlaps, PatternGroup, Patterns, PeerId, QueryBuilder,
+    Replication, Retired, Space, Store, Ticket, Trash, Versions, Watch, WatchStream,
 };
 pub use transfer::Loaded;
 #[doc(hidden)]

@@ -41,6 +41,8 @@ pub(crate) use self::handle::Mode;
 pub use self::handle::Store;
 pub use self::handle::cached::FeedCounters;
 pub use self::inspector::Inspector;
+pub use self::inspector::conflicts::Conflict;
+pub use self::inspector::groups::PatternGroup;
 pub use self::maintenance::Maintenance;
 pub use self::observation::Observation;
 pub(crate) use self::observation::{Warnings, is_far_out_of_range};

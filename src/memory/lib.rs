@@ -47,7 +47,6 @@
 
 #![deny(missing_debug_implementations)]
 
-mod compat;
 mod error;
 mod facts;
 mod graph;
@@ -58,8 +57,6 @@ mod search;
 pub mod support;
 mod sync;
 
-#[allow(deprecated)]
-pub use compat::date;
 pub use error::{Error, ErrorKind, Result};
 pub use facts::copy::{Copied, CopyMode, FactCopy};
 pub use facts::import::follow::{Follower, Following};
@@ -80,7 +77,6 @@ pub use graph::refusal::{Content, refused_secret};
 pub use graph::secrets::{correction_warning, find_secret, secret_warning};
 pub use graph::view::Entity;
 #[doc(hidden)] // for the command line
-#[doc(hidden)]
 pub use interfaces::inspect;
 pub use interfaces::reader::{Reader, Source};
 pub use interfaces::recall::{Hook, recall};

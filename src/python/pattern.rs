@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use consilience::{CurrentBelief, Filter, Metadata, PatternGroup};
+use consilience::{CurrentBelief, Filter, Metadata};
 use consilience_memory::inspect::value_json;
 use pyo3::conversion::FromPyObjectOwned;
 use pyo3::exceptions::{PyTypeError, PyValueError};
@@ -298,13 +298,6 @@ impl Belief {
         Ok(Self {
             pattern: Py::new(py, Pattern(belief.pattern.clone()))?,
             members: texts(&belief.members),
-        })
-    }
-
-    pub fn from_group(py: Python, group: PatternGroup) -> PyResult<Self> {
-        Ok(Self {
-            pattern: Py::new(py, Pattern::from(group.pattern))?,
-            members: texts(group.members),
         })
     }
 }

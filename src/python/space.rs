@@ -194,14 +194,13 @@ impl Space {
 
     /// Removes patterns in a way that `bring_back` can undo for 90 days. `by` records who removed
     /// them. Returns how many existed.
+    ///
+    /// Raises `InvalidError`, and removes nothing, if a pattern has too many episodes to keep (more
+    /// than about 65,400).
     fn forget(&self, patterns: &Bound<PyAny>, by: String) -> PyResult<usize> {
         let patterns = ids::<Id>(patterns, "patterns")?;
         let space = self.get()?;
-        // `Trash::put` fails if undo is impossible: an older version has the store open, or a
-        // pattern has too many episodes. The deprecated `forget` removes the patterns anyway, which
-        // Python callers rely on.
-        #[expect(deprecated)]
-        write(move || space.forget(patterns, &by))
+        write(move || space.trash().put(patterns, &by))
     }
 
     /// Returns the patterns that `forget` removed on any node in the last 90 days, newest first.
@@ -409,17 +408,6 @@ impl Space {
     /// a tombstone with the pattern's id, episodes and embedding, which only `erase` deletes.
     fn set_belief_threshold(&self, cosine: f64) -> PyResult<()> {
         self.wait(move |space| space.inspect().set_belief_threshold(cosine))
-    }
-
-    /// Deprecated: use `current_beliefs`. The groups that this method forms for a cosine
-    /// `similarity` can differ from the beliefs, and their ids change as evidence is added.
-    #[pyo3(signature = (similarity=0.9))]
-    fn beliefs(&self, py: Python, similarity: f64) -> PyResult<Vec<Belief>> {
-        let groups = self.wait(move |space| space.inspect().groups(similarity))?;
-        groups
-            .into_iter()
-            .map(|group| Belief::from_group(py, group))
-            .collect()
     }
 
     /// Returns a blocking iterator over local and remote changes.

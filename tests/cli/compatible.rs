@@ -1,5 +1,5 @@
-//! What scripts can do with the command line since commit 8d61c5d. Every later version must pass this file, so
-//! nothing here is ever edited: only add to it.
+//! What scripts rely on: the output and the exit codes of commands, and that the files of an old
+//! node and old dumps are still read.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};

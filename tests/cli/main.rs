@@ -7,7 +7,6 @@ mod child;
 mod compatible;
 #[path = "../support/contains.rs"]
 mod contains;
-mod deprecated;
 mod documentation;
 mod machines;
 mod memories;

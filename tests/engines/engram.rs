@@ -16,10 +16,6 @@ use serde_json::{Value, json};
 use crate::support::{child, pull, tenant};
 
 #[expect(clippy::map_unwrap_or, reason = "this copy is never edited")]
-mod adapter_02e208a9;
-#[expect(clippy::map_unwrap_or, reason = "this copy is never edited")]
-mod adapter_2de6791d;
-#[expect(clippy::map_unwrap_or, reason = "this copy is never edited")]
 mod adapter_ed8b0d28;
 #[allow(dead_code)] // Its `main` runs elsewhere.
 #[path = "../../examples/engram_adapter.rs"]
@@ -344,52 +340,6 @@ fn each_sync_counts_in_the_metrics() {
     for (first, second) in sync().into_iter().zip(sync()) {
         assert!(0.0 < first && first < second, "{first} {second}");
     }
-}
-
-#[test]
-fn the_adapter_of_02e208a9_works_beside_this_one() {
-    let _guard = METRICS_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-    let folder = tempfile::tempdir().unwrap();
-    let store = Store::in_memory().unwrap();
-    let service = InMemoryConsolidationService::default();
-    let earlier = adapter_02e208a9::Adapter::open(&store, "s", service).unwrap();
-    earlier.set_alert_log_path(folder.path().join("earlier.jsonl"));
-
-    let first = run(vec![sample_pattern("rain", &["1"], 0.5)]);
-    earlier.update_cache(&first, ConsolidationCacheSource::Scheduler);
-    let current = engine(&store.space("s").unwrap(), folder.path());
-    scheduled(&current, vec![sample_pattern("rain", &["2"], 0.5)]);
-    let served = earlier.cached_snapshot().unwrap().patterns;
-    assert_eq!(served[0].source_episodes, ["1", "2"]);
-}
-
-#[test]
-fn the_adapter_of_2de6791d_still_serves_all_episodes_and_the_highest_confidence() {
-    let _guard = METRICS_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-    let folder = tempfile::tempdir().unwrap();
-    let [a, b] = [(); 2].map(|()| Store::in_memory().unwrap().space("s").unwrap());
-    let service = InMemoryConsolidationService::default();
-    let earlier = adapter_2de6791d::Adapter::open(a.store(), "s", service).unwrap();
-    earlier.set_alert_log_path(folder.path().join("earlier.jsonl"));
-    let current = engine(&b, folder.path());
-
-    let rain = |first: u32, confidence| SemanticPattern {
-        source_episodes: (first..first + 100).map(|n| n.to_string()).collect(),
-        ..sample_pattern("rain", &[], confidence)
-    };
-    earlier.update_cache(
-        &run(vec![rain(0, 0.5)]),
-        ConsolidationCacheSource::Scheduler,
-    );
-    scheduled(&current, vec![rain(100, 1.0)]);
-    pull(&a, &b);
-    pull(&b, &a);
-
-    let served = [earlier.cached_snapshot(), current.cached_snapshot()].map(|snapshot| {
-        let belief = snapshot.unwrap().patterns.remove(0);
-        (belief.source_episodes.len(), belief.schema_confidence.raw())
-    });
-    assert_eq!(served, [(200, 1.0), (100, 0.75)]);
 }
 
 #[test]

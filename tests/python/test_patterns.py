@@ -193,20 +193,26 @@ def test_patterns_are_found(space: Space) -> None:
     assert best.id == "rain"
     assert 0.99 < cosine <= 1
     assert [pattern.id for pattern, _ in space.search("walk rain")] == ["rain"]
-    belief = space.beliefs(0.95)[0]
+    belief = max(space.current_beliefs(), key=lambda belief: len(belief.members))
     assert sorted(belief.members) == ["green tea", "tea"]
     assert belief.pattern.id in belief.members
 
 
+def test_forget_removes_nothing_that_it_could_not_bring_back(space: Space) -> None:
+    space.cite("large", [str(number) for number in range(65_536)])
+    with pytest.raises(consilience.InvalidError, match="trash"):
+        space.forget(["large"], "ada")
+    assert space.get("large") is not None
+
+
 def test_a_belief_combines_similar_patterns_and_keeps_its_id(space: Space) -> None:
-    # The cosine similarity is 0.87, which is below the default of the deprecated `beliefs`.
+    # The cosine similarity is 0.87, just above the default threshold.
     space.observe("tea", embedding=[1.0, 0.0], episodes=["1"])
     space.observe("green tea", embedding=[0.87, 0.493], episodes=["2"])
     space.observe("walks", text="Has no embedding.")
     tea, walks = space.current_beliefs()
     assert sorted(tea.members) == ["green tea", "tea"] and walks.members == ["walks"]
     assert tea.pattern.id == tea.members[0] and tea.pattern.episodes == ["1", "2"]
-    assert all(len(group.members) == 1 for group in space.beliefs())
 
     space.cite(tea.members[1], ["3", "4"])
     updated = space.current_beliefs()[0].pattern

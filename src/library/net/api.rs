@@ -129,14 +129,9 @@ impl Cluster<'_> {
         self.start_network(config, None, Start::Now)
     }
 
-    /// Like [`Cluster::connect`], but replaces the [`ServerLimits`] instead of inheriting them.
-    #[doc(hidden)]
-    pub fn connect_as_server(&self, config: Config) -> Result<()> {
-        self.connect_server(config, None, false)
-    }
-
-    /// Like [`Cluster::connect_as_server`], in `zone`. With `keeps_limits`, only the limits that
-    /// `config` sets are replaced. Changes no limit if it fails.
+    /// Like [`Cluster::connect`], in `zone`, but replaces the [`ServerLimits`] instead of
+    /// inheriting them. With `keeps_limits`, only the limits that `config` sets are replaced.
+    /// Changes no limit if it fails.
     #[doc(hidden)]
     pub fn connect_server(
         &self,

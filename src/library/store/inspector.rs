@@ -1,6 +1,9 @@
 //! [`Inspector`]: the history of a pattern, and facts about a space as a whole.
 //!
-//! The methods that compare patterns with each other are in `store/beliefs.rs` and `compat`.
+//! The methods that compare patterns with each other are in `store/beliefs.rs` and `groups.rs`.
+
+pub mod conflicts;
+pub mod groups;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

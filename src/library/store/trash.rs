@@ -123,7 +123,10 @@ impl Trash<'_> {
     ) -> Result<usize> {
         let ids = parse_ids(patterns)?;
         self.check_capacity(&ids)?;
-        self.put_unchecked(&ids, by)
+
+        let ids = self.space.with_continuations(ids)?;
+        self.space
+            .call(|space| Call::forget(space, ids.into_iter().collect(), by.into()))
     }
 
     /// Removes patterns, and keeps feeds from storing their meaning again, whatever evidence
@@ -144,14 +147,6 @@ impl Trash<'_> {
         let removals = timestamped(ids.into_iter().map(Change::Remove));
         self.space
             .call(|space| Call::remove_forever(space, removals))
-    }
-
-    /// Like [`Trash::put`], but skips the capacity check: a pattern is removed even if it has too
-    /// many episodes for its tombstone to keep.
-    pub(crate) fn put_unchecked(&self, ids: &BTreeSet<PatternId>, by: &str) -> Result<usize> {
-        let ids = self.space.with_continuations(ids.clone())?;
-        self.space
-            .call(|space| Call::forget(space, ids.into_iter().collect(), by.into()))
     }
 
     /// Fails if a tombstone would exceed the episode limit. The writer only logs that, after it has

@@ -20,12 +20,6 @@ impl Store {
     /// A space that is dropped before its turn is left out, with a warning in the log. Dropping the
     /// space that is being written fails the backup, and so does a missing log file.
     pub fn dump(&self, output: &mut dyn Write) -> Result<()> {
-        self.dump_with_authors(output).map(drop)
-    }
-
-    /// Like [`Store::dump`], and returns the ids of the replicas that the dumped patterns name.
-    #[doc(hidden)]
-    pub fn dump_with_authors(&self, output: &mut dyn Write) -> Result<BTreeSet<String>> {
         let mut backup = BackupWriter::new(output);
         for warning in backup.add_store(self)? {
             tracing::warn!("{warning}");
@@ -33,9 +27,7 @@ impl Store {
         if backup.is_empty() {
             backup.add_placeholder()?;
         }
-        let authors = backup.authors.clone();
-        backup.finish()?;
-        Ok(authors)
+        backup.finish()
     }
 }
 

@@ -37,10 +37,6 @@ pub use preserve::preserving_embeddings;
 pub use settings::Pooling;
 pub use source::{InstallProgress, ModelSource};
 
-/// The number of patterns above which earlier versions did not embed a space.
-#[deprecated(note = "spaces of any size are embedded")]
-pub const MAX_PATTERNS: usize = 50_000;
-
 /// Loads the user's model into this process, if one is installed. Fails if it is damaged.
 pub(crate) fn load_installed_model() -> crate::error::Result<()> {
     let model = ModelDirectory::for_user().map_or(Ok(None), |models| models.installed())?;

@@ -146,20 +146,17 @@ impl<'a> Backup<'a> {
     }
 
     /// Returns the spaces that were dropped from the store, or erased after the backup.
-    #[doc(hidden)]
     pub fn deleted_spaces(&self) -> Result<BTreeMap<SpaceName, Deletion>> {
         Ok(self.dumps.deleted_spaces()?)
     }
 
     /// Whether the user has chosen the space to load, by its name or by a dump that has no other.
-    #[doc(hidden)]
     pub fn is_of_one_space(&self) -> bool {
         let destinations = self.dumps.spaces().map(|(_, to, _)| to);
         destinations.filter(|to| !to.is_internal()).all_equal()
     }
 
     /// Leaves out a space, with its tombstones, the records of its feeds and its pins.
-    #[doc(hidden)]
     pub fn skip_space(&mut self, name: &SpaceName) -> Result<()> {
         if !self.pins.is_empty() {
             let facts = self.dumps.ids(name)?;
@@ -171,7 +168,6 @@ impl<'a> Backup<'a> {
     }
 
     /// Returns the dumps of the spaces.
-    #[doc(hidden)]
     pub fn dumps(&self) -> &Dumps<'a> {
         &self.dumps
     }

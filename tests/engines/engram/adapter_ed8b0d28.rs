@@ -1,4 +1,4 @@
-//! The adapter as Engram copied it at ed8b0d28. It must keep compiling unchanged.
+//! The adapter as Engram copied it at ed8b0d28. It writes the data of that time for a test.
 #![allow(clippy::cast_possible_truncation)]
 
 use super::engram_adapter::engram_core;

@@ -10,7 +10,6 @@
 
 mod additions;
 mod claims;
-mod compat;
 mod lead_ins;
 mod ledger;
 mod moves;
@@ -20,6 +19,7 @@ mod retraction;
 mod revisions;
 mod sources;
 mod successors;
+mod untracked;
 mod verdict;
 
 use std::collections::BTreeSet;

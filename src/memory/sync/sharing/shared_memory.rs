@@ -157,14 +157,8 @@ impl SharedMemory {
         Ok(labels.map(sanitize).collect())
     }
 
-    /// Adds this machine to the list of members, or updates its entry. Cannot tell that the entry
-    /// replaces one from before the user left the memory.
-    #[deprecated(note = "use `SharedMemories::register`")]
-    pub fn register(&self) -> Result<()> {
-        self.register_for(None)
-    }
-
-    /// `personal_replica` is the replica id of the personal store on this machine.
+    /// Adds this machine to the list of members, or updates its entry. `personal_replica` is the
+    /// replica id of the personal store on this machine.
     pub(super) fn register_for(&self, personal_replica: Option<&str>) -> Result<()> {
         match &self.user {
             Some(user) => members::register(&self.store, user, personal_replica),

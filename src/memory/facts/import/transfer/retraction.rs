@@ -16,11 +16,11 @@ use consilience::{EpisodeId, Pattern, PatternId};
 use itertools::Itertools;
 
 use super::claims::Claims;
-use super::compat::EarlierVersionImports;
 use super::lead_ins::ErasedLeadIns;
 use super::ledger::ImportLedger;
 use super::revisions::Revisions;
 use super::sources::Sources;
+use super::untracked::UntrackedImports;
 use super::verdict::Verdict;
 use crate::error::Result;
 use crate::facts::Memory;
@@ -67,7 +67,7 @@ pub struct Changes {
     pub revisions: Revisions,
     pub lead_ins: ErasedLeadIns,
     pub retractions: Vec<Retraction>,
-    /// See [`EarlierVersionImports::unattributed`].
+    /// See [`UntrackedImports::unattributed`].
     pub unattributed: Vec<String>,
     /// The time at which a pattern was first imported, if its episode is being replaced. The new
     /// episode takes it over, so that renaming a file does not make its facts new.
@@ -92,7 +92,7 @@ type Stale<'a> = (EpisodeId, &'a Path);
 struct Planner<'a> {
     claims: &'a Claims<'a>,
     sources: &'a Sources,
-    earlier_imports: &'a EarlierVersionImports<'a>,
+    untracked: &'a UntrackedImports<'a>,
     revisions: &'a Revisions,
     /// The ids of [`Revisions::corrected`].
     corrected: BTreeSet<&'a PatternId>,
@@ -105,14 +105,14 @@ impl Changes {
         let sources = Sources::new(claims, ledger)?;
         let lead_ins = ErasedLeadIns::find(claims, &sources)?;
         let revisions = Revisions::plan(claims, &sources, &lead_ins.withheld)?;
-        let earlier_imports = EarlierVersionImports::find(claims, &sources, &ledger.replica)?;
+        let untracked = UntrackedImports::find(claims, &sources, &ledger.replica)?;
         let relations = claims.view.relations.values();
         let related: BTreeSet<_> = relations.flat_map(|edge| [&edge.from, &edge.to]).collect();
 
         let mut planner = Planner {
             claims,
             sources: &sources,
-            earlier_imports: &earlier_imports,
+            untracked: &untracked,
             revisions: &revisions,
             corrected: revisions.corrected.values().map(|fact| &fact.id).collect(),
             changes: Self::default(),
@@ -123,7 +123,7 @@ impl Changes {
 
         let changes = planner.changes;
         Ok(Self {
-            unattributed: earlier_imports.unattributed,
+            unattributed: untracked.unattributed,
             sources,
             revisions,
             lead_ins,
@@ -219,7 +219,7 @@ impl<'a> Planner<'a> {
         }
 
         let is_moved = stale.is_empty();
-        for adopted in self.earlier_imports.adopted.get(id).into_iter().flatten() {
+        for adopted in self.untracked.adopted.get(id).into_iter().flatten() {
             self.keep_time(&adopted.successor, adopted.episode);
             stale.push((adopted.episode.clone(), adopted.file));
         }

@@ -1,4 +1,4 @@
-//! Attributes the facts of untracked imports, such as those of earlier versions, to files.
+//! Attributes the facts of untracked imports to files.
 //!
 //! Their episodes give only the last part of the imported path, so the file has to be inferred. A
 //! session is taken for an earlier import of the current files if this replica wrote it, it is
@@ -27,7 +27,7 @@ const SESSION_NAME_MAX: usize = 40;
 
 /// The result of matching untracked imports with the current files.
 #[derive(Default)]
-pub struct EarlierVersionImports<'a> {
+pub struct UntrackedImports<'a> {
     /// The episodes that tracked ones replace, by pattern id.
     pub adopted: BTreeMap<&'a str, Vec<Adopted<'a>>>,
     /// A message for each fact that may be outdated. Given only when a file is first tracked.
@@ -49,7 +49,7 @@ struct Session<'a> {
     facts: Vec<(&'a Pattern, &'a EpisodeId)>,
 }
 
-impl<'a> EarlierVersionImports<'a> {
+impl<'a> UntrackedImports<'a> {
     pub fn find(claims: &'a Claims, sources: &Sources, replica: &str) -> Result<Self> {
         let mut imports = Self::default();
         let sessions = sessions(claims);

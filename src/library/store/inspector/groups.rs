@@ -1,4 +1,4 @@
-//! Groups of similar patterns at any threshold: the clustering that preceded beliefs.
+//! Groups of similar patterns at any threshold.
 //!
 //! Grouping uses leader clustering on embeddings, in order of decreasing evidence. Results depend
 //! only on the stored patterns and similarity is computed in integers, so replicas with the same
@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 
 use consilience_crdt::model::{Pattern, PatternId, Summary};
 
+use super::Inspector;
 use crate::beliefs::EmbeddingMatrix;
 use crate::similarity::quantize;
-use crate::store::Inspector;
 use crate::writer::{Error, ErrorKind, Result};
 
 /// The fixed-point scale of stored confidences, 2^30.

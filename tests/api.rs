@@ -1,7 +1,6 @@
 //! Tests the size of the public API, and the handles that `Store` and `Space` lead to.
 
 mod conventions;
-mod earlier_version;
 mod filters;
 mod json;
 mod queries;
@@ -13,8 +12,6 @@ use std::fs;
 use std::path::Path;
 
 use consilience::{Conflict, Error, ErrorKind, Observation, PeerId, Store};
-
-use self::earlier_version::EarlierVersion;
 
 /// A public method, as found in the source code.
 struct Method {
@@ -174,70 +171,6 @@ fn the_trash_lists_and_restores_what_was_put_into_it() {
     let restored = space.get("tea").unwrap().unwrap();
     assert_eq!(restored.text.unwrap(), "Likes tea.");
     assert_eq!(trash.list().unwrap(), []);
-}
-
-#[test]
-fn expiry_through_an_earlier_lock_holder_only_removes() {
-    let directory = tempfile::tempdir().unwrap();
-    let stores = [Store::open(directory.path()), Store::in_memory()].map(Result::unwrap);
-    stores[0].space("s").unwrap();
-    let name = consilience::tombstone::space_of(&"s".try_into().unwrap());
-    let [here, there] = stores.each_ref().map(|store| store.space(&name).unwrap());
-    let expired = |id| {
-        Observation::new(id)
-            .text("secret")
-            .vector(&[1.0])
-            .episodes(["e", "\0kept-1 ada"])
-    };
-    here.observe_all(["erased", "kept"].map(expired)).unwrap();
-    crate::support::pull(&there, &here);
-    there.remove("erased").unwrap();
-
-    // The compaction itself is rejected, because it would expire the text too.
-    let unknown: &[&str] = &["ErasureProgress", "Compact"];
-    let earlier = EarlierVersion::start(directory.path(), unknown);
-    earlier.attach().maintenance().compact().unwrap_err();
-    crate::support::pull(&there, &here);
-    assert_eq!(there.get("erased").unwrap(), None);
-    let kept = there.get("kept").unwrap().unwrap();
-    assert_eq!((kept.text, kept.embedding), (None, Some(vec![1.0])));
-}
-
-#[cfg(feature = "net")]
-#[test]
-fn the_capabilities_of_a_lock_holder_are_found_without_writing_and_cached() {
-    let directory = tempfile::tempdir().unwrap();
-    let space = Store::open(directory.path()).unwrap().space("s").unwrap();
-    let has_trash = || space.replication().tombstones().unwrap().is_some();
-
-    let earlier = EarlierVersion::start(directory.path(), &["Format", "AllowsTakeover"]);
-    let store = earlier.attach();
-    assert_eq!(store.cluster().can_choose_spaces(), Ok(false));
-    let created = store.space("s").unwrap().trash().create();
-    assert_eq!(kind(created), Some(ErrorKind::Locked));
-    assert!(!has_trash());
-
-    // The first answer implies the second, so none of these calls is sent.
-    let current = EarlierVersion::start(directory.path(), &["Format", "Forget", "Network"]);
-    let store = current.attach();
-    assert_eq!(store.cluster().can_choose_spaces(), Ok(true));
-    store.space("s").unwrap().trash().create().unwrap();
-    assert!(has_trash());
-}
-
-#[test]
-fn the_trash_removes_nothing_if_the_lock_holder_has_no_trash() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = Store::open(directory.path()).unwrap();
-    store.space("s").unwrap().cite("p", ["e"]).unwrap();
-    let earlier = EarlierVersion::start(directory.path(), &["Forget"]);
-    let space = earlier.attach().space("s").unwrap();
-
-    assert_eq!(
-        kind(space.trash().put(["p"], "ada")),
-        Some(ErrorKind::Locked)
-    );
-    assert_eq!(space.len().unwrap(), 1);
 }
 
 #[test]

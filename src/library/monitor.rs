@@ -579,7 +579,7 @@ mod tests {
             stranded: BTreeMap::new(),
             configured_peers: Vec::new(),
             free_bytes: None,
-            commit_latencies: None,
+            commit_latencies: crate::writer::Latencies::default(),
             unfinished_erasures: None,
             changes: Vec::new(),
         }

@@ -26,6 +26,5 @@ pub use self::network::{
     NetworkCall, NetworkRequest, PeerState, PeerStatus, PlacementChanges, PlacementCursor,
     PlacementState, ReplacedPeer, SpacePlacement, Synced, Traffic, no_network,
 };
-pub use self::remote::compat::Capability;
 pub use self::request::{Effect, decode};
 pub use self::status::{Incarnations, QuickStatus, SpaceStatus, Status};

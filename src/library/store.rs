@@ -51,7 +51,7 @@ pub use self::patterns::Patterns;
 pub use self::query::{BeliefHit, Hit, QueryBuilder};
 pub use self::retired::Retired;
 pub use self::space::Space;
-pub(crate) use self::space::{parse_ids, timestamped};
+pub(crate) use self::space::timestamped;
 pub(crate) use self::threshold::checked_threshold;
 pub use self::transport::{Replication, Versions};
 pub use self::trash::{Forgotten, HeldBack, Trash};

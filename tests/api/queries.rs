@@ -7,8 +7,7 @@ use consilience::{Filter, Hit, Observation, Space, Store};
 use consilience_sim::Random;
 use serde_json::json;
 
-use super::earlier_version::EarlierVersion;
-use crate::support::{cosine, has_default_seeds, seeds};
+use crate::support::{cosine, seeds};
 
 const WORDS: [&str; 3] = ["tea", "rain", "walk"];
 
@@ -167,17 +166,13 @@ fn filtered_queries_equal_a_scan_whichever_process_has_the_store_open() {
     let local = Store::open(directory.path()).unwrap();
     let rows = write_rows(&local.space("s").unwrap(), &mut Random::new(1));
     let attached = Store::options().attached().open(directory.path()).unwrap();
-    let earlier = EarlierVersion::start(directory.path(), &["SearchWhere", "SimilarWhere"]);
 
-    let stores = [&local, &attached, &earlier.attach()];
+    let stores = [&local, &attached];
     let spaces = stores.map(|store| store.space("s").unwrap());
     for seed in seeds(40, 40) {
         for space in &spaces {
             check_random_query(space, &rows, seed);
         }
-    }
-    if has_default_seeds() {
-        assert!(earlier.rejected_calls() > 0);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use consilience::{
-    Channel, Claim, ErrorKind, ErrorReason, SpaceName, SpacePolicy, SpaceStatus, Store, Withheld,
+    Channel, Claim, ErrorKind, SpaceName, SpacePolicy, SpaceStatus, Store, Withheld,
 };
 use consilience_memory::sharing::{SharedMemories, describe_upload, summarize_spaces};
 use consilience_memory::support::store::describe_erasures;
@@ -89,8 +89,6 @@ pub enum Filter {
     All,
     /// Only these spaces.
     Only(Vec<SpaceName>),
-    /// The node runs in a process that is too old to report its filter.
-    Unknown,
 }
 
 impl Filter {
@@ -105,9 +103,6 @@ impl Filter {
             Ok(Some(spaces)) if !is_saved_choice(&spaces, store)? => Ok(Some(Self::Only(spaces))),
             Ok(_) => Ok(Some(Self::All)),
             Err(error) if error.kind() == ErrorKind::NotConnected => Ok(None),
-            Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => {
-                Ok(Some(Self::Unknown))
-            }
             Err(error) => Err(error.into()),
         }
     }
@@ -124,7 +119,7 @@ impl Filter {
     /// The value for [`Config::spaces`](consilience::Config::spaces).
     pub fn to_config(&self) -> Option<Vec<String>> {
         match self {
-            Self::All | Self::Unknown => None,
+            Self::All => None,
             Self::Only(spaces) => Some(spaces.iter().map(ToString::to_string).collect()),
         }
     }
@@ -132,7 +127,7 @@ impl Filter {
     /// Whether `other` includes every space that this filter does.
     pub fn is_within(&self, other: &Self) -> bool {
         match self {
-            Self::All | Self::Unknown => matches!(other, Self::All),
+            Self::All => matches!(other, Self::All),
             Self::Only(spaces) => spaces.iter().all(|space| other.includes(space)),
         }
     }
@@ -140,7 +135,7 @@ impl Filter {
     /// Whether peers may receive this space, unless it is local.
     pub fn includes(&self, space: &SpaceName) -> bool {
         match self {
-            Self::All | Self::Unknown => true,
+            Self::All => true,
             Self::Only(spaces) => spaces.contains(space),
         }
     }

@@ -83,10 +83,17 @@ pub fn open_to_watch(cli: &Cli) -> Result<Store> {
 }
 
 /// Retries errors of the given kind for up to `limit`, because another process may be in the middle
-/// of opening or closing the store. Fails immediately if that process is suspended.
+/// of opening or closing the store. Fails immediately if that process is suspended, or runs another
+/// version.
 pub fn retry<T>(limit: Duration, kind: ErrorKind, run: impl Fn() -> Result<T, Error>) -> Result<T> {
     let start = Instant::now();
-    let is_transient = |error: &Error| error.kind() == kind && error.suspended_process().is_none();
+    let is_transient = |error: &Error| {
+        let needs_user = matches!(
+            error.reason(),
+            Some(ErrorReason::ProcessSuspended | ErrorReason::ProcessTooOld)
+        );
+        error.kind() == kind && !needs_user
+    };
     loop {
         match run() {
             Err(error) if is_transient(&error) && start.elapsed() < limit => sleep(RETRY_INTERVAL),

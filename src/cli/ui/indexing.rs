@@ -35,7 +35,7 @@ fn show_progress(space: &Space, finished: &Receiver<()>) {
                 bar.set_position(percent.into());
             }
             Ok(None) => {}
-            // An older version has the store open, or the query is failing too.
+            // The query is failing too, and reports the error.
             Err(_) => break,
         }
     }

@@ -12,7 +12,7 @@ use consilience_crdt::replica::State;
 use super::retractor::{Retractor, check_retracted};
 use crate::search::SearchHit;
 use crate::tombstone::Erased;
-use crate::writer::{DumpChanges, DumpEnd, Page, PastChange, ReadMode, Result};
+use crate::writer::{DumpChanges, Page, PastChange, ReadMode, Result};
 
 /// Removes the deleted episodes and their quotes from a result, or fails.
 pub type Redaction<T> = fn(&mut T, &SpaceName, &Erased) -> Result<()>;
@@ -160,12 +160,5 @@ impl Redact for Page<State> {
 impl Redact for DumpChanges {
     fn redact(&mut self, space: &SpaceName, deleted: &Erased) -> Result<()> {
         check_retracted(space, self.states.iter(), deleted)
-    }
-}
-
-impl Redact for DumpEnd {
-    fn redact(&mut self, space: &SpaceName, deleted: &Erased) -> Result<()> {
-        let states = self.changed.iter().filter_map(|(_, state)| state.as_ref());
-        check_retracted(space, states, deleted)
     }
 }

@@ -158,11 +158,7 @@ fn add_node(reading: &Reading, is_healthy: bool, mut add: impl FnMut(&str, &str,
     add(
         "commit_duration_seconds",
         "Time to make a group of writes durable",
-        reading
-            .commit_latencies
-            .iter()
-            .flat_map(histogram_rows)
-            .collect(),
+        histogram_rows(&reading.commit_latencies),
     );
     add(
         "configured_peer_state",

@@ -114,9 +114,9 @@ impl Reader {
         };
         peers.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         let (placements, placement) = self.read_placements()?;
-        let configured_peers = if_available(self.store.cluster().configured_peers())?;
-        let settings_problem = if_available(self.store.network(&NetworkCall::settings_problem()))?;
-        let commit_latencies = if_available(self.store.call(&Call::commit_latencies()).map(Some))?;
+        let configured_peers = if_connected(self.store.cluster().configured_peers())?;
+        let settings_problem = if_connected(self.store.network(&NetworkCall::settings_problem()))?;
+        let commit_latencies = self.store.call(&Call::commit_latencies())?;
         let free_bytes = status
             .folder
             .as_ref()
@@ -151,7 +151,7 @@ impl Reader {
             feed_totals: self.store.feed_totals(),
             peers,
             configured_peers,
-            stranded: if_available(self.store.network(&NetworkCall::stranded_spaces()))?,
+            stranded: if_connected(self.store.network(&NetworkCall::stranded_spaces()))?,
             free_bytes,
             commit_latencies,
             unfinished_erasures: self.count_unfinished_erasures(),
@@ -268,9 +268,9 @@ impl Reader {
     fn read_placements(&self) -> Result<(Changes<SpacePlacement>, Option<PlacementCursor>)> {
         let call = NetworkCall::placement_changes(self.placement);
         let (placements, is_whole, cursor) =
-            match if_available(self.store.network(&call).map(Some))? {
+            match if_connected(self.store.network(&call).map(Some))? {
                 Some(changes) => (changes.placements, changes.is_whole, Some(changes.cursor)),
-                None => (if_available(self.store.cluster().placement())?, true, None),
+                None => (Vec::new(), true, None),
             };
         let entry = |placement: SpacePlacement| (placement.space.clone(), Some(placement));
         let entries = placements.into_iter().map(entry).collect();
@@ -299,12 +299,10 @@ impl Reader {
     }
 }
 
-/// Returns the default if the store is not connected, or is open in a process that lacks the call.
-fn if_available<T: Default>(result: Result<T>) -> Result<T> {
+/// Returns the default if the store is not connected.
+fn if_connected<T: Default>(result: Result<T>) -> Result<T> {
     match result {
-        Err(error) if error.kind() == ErrorKind::NotConnected || error.is_unsupported() => {
-            Ok(T::default())
-        }
+        Err(error) if error.kind() == ErrorKind::NotConnected => Ok(T::default()),
         result => result,
     }
 }

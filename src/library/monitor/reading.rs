@@ -25,14 +25,13 @@ pub struct Reading {
     /// Descriptions of the damage to the log and to internal spaces.
     pub damage: Vec<String>,
     pub peers: Vec<PeerStatus>,
-    /// Empty if the store is not connected, or is open in a process of an older version.
+    /// Empty if the store is not connected.
     pub configured_peers: Vec<ConfiguredPeer>,
     /// The spaces that should replicate and do not, each with the limit that prevents it.
     pub stranded: BTreeMap<SpaceName, Option<String>>,
     /// `None` for a store in memory, or if the file system does not tell.
     pub free_bytes: Option<u64>,
-    /// `None` if the store is open in a process of an older version.
-    pub commit_latencies: Option<Latencies>,
+    pub commit_latencies: Latencies,
     /// `None` if the requests cannot be read.
     pub unfinished_erasures: Option<usize>,
     /// Changes since the previous reading, oldest first.

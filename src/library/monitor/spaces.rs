@@ -9,7 +9,7 @@ use crate::{FeedCounters, Overlaps, SpaceName, SpacePlacement, SpaceStatus};
 #[derive(Default)]
 pub struct Spaces {
     pub statuses: BTreeMap<SpaceName, SpaceReading>,
-    /// Empty if the store is not connected, or is open in a process of an older version.
+    /// Empty if the store is not connected.
     pub placements: BTreeMap<SpaceName, SpacePlacement>,
     /// For each space that has a cached feed.
     pub feeds: BTreeMap<SpaceName, FeedReading>,

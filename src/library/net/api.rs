@@ -14,7 +14,7 @@ use super::proto::wire::{NAME_MAX, check_zone};
 use super::settings::{Settings, parse_addresses, parse_peer_address, parse_peer_with_port};
 use super::transport::DEFAULT_PORT;
 use crate::keys::{KeyFileUse, Keyring};
-use crate::process::{Capability, Joined, NetworkCall, PreparedNetwork};
+use crate::process::{Joined, NetworkCall, PreparedNetwork};
 use crate::spaces::{SavedSpaces, ServerLimits, SortedNames, SortedSpaces};
 use crate::store::{Cluster, NodeSpaces, SpacePolicy, Ticket};
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
@@ -168,17 +168,10 @@ impl Cluster<'_> {
     /// Gathers all that decides which spaces leave this machine. The store need not be connected.
     #[doc(hidden)]
     pub fn space_policy(&self) -> Result<SpacePolicy> {
-        let is_too_old = |error: &Error| error.reason() == Some(ErrorReason::ProcessTooOld);
-        let ignores_saved =
-            || self.store.is_attached() && self.placement().is_err_and(|error| is_too_old(&error));
         let node = match self.space_filter() {
-            Ok(spaces) if !self.can_choose_spaces()? && ignores_saved() => {
-                NodeSpaces::Older(spaces.map(SortedNames::new))
-            }
             Ok(Some(spaces)) => NodeSpaces::Only(SortedNames::new(spaces)),
             Ok(None) => NodeSpaces::Saved,
             Err(error) if error.kind() == ErrorKind::NotConnected => NodeSpaces::Saved,
-            Err(error) if is_too_old(&error) => NodeSpaces::Unknown(error),
             Err(error) => return Err(error),
         };
         Ok(SpacePolicy {
@@ -364,7 +357,6 @@ impl Cluster<'_> {
     /// `None` stands for all spaces. The [settings](Cluster::settings) are always included.
     ///
     /// The choice also applies to a running node. Only an in-memory store must be connected first.
-    /// Earlier versions ignore the choice.
     pub fn choose_spaces(&self, spaces: Option<&[SpaceName]>) -> Result<()> {
         let chosen = spaces.map(<[_]>::to_vec);
         let is_on_disk = self.store.access().folder().is_some();
@@ -380,10 +372,9 @@ impl Cluster<'_> {
         }
     }
 
-    /// Returns `false` if the process that has the store open is too old for
-    /// [`Cluster::choose_spaces`].
+    /// Returns `true`: every process that can share a store supports [`Cluster::choose_spaces`].
     pub fn can_choose_spaces(&self) -> Result<bool> {
-        self.store.supports(Capability::ChosenSpaces)
+        Ok(true)
     }
 
     /// Reads the effects of [`Cluster::choose_spaces`], [`Cluster::add_space`] and
@@ -504,59 +495,5 @@ impl Cluster<'_> {
             self.connect_for_command(Config::default())?;
         }
         Ok(ticket.with_remote(None).to_string())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::{Duration, SystemTime};
-
-    use consilience_crdt::model::codec::{encode, read};
-    use serde::{Deserialize, Serialize};
-
-    use super::*;
-    use crate::process::{PeerState, PeerStatus, Traffic};
-    use crate::store::Store;
-
-    /// The fields that peers had at first.
-    #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-    struct Old {
-        id: String,
-        name: String,
-        address: Option<String>,
-        state: PeerState,
-        traffic: Traffic,
-        last_contact: Option<SystemTime>,
-        failure: Option<String>,
-    }
-
-    /// Another process may run another version, on both sides.
-    #[test]
-    fn processes_of_older_versions_exchange_peers() {
-        let [a, b] = ["a", "b"].map(|name| {
-            let (store, listen) = (
-                Store::in_memory().unwrap(),
-                vec!["/ip4/127.0.0.1/tcp/0".into()],
-            );
-            store
-                .cluster()
-                .connect(Config {
-                    name: name.into(),
-                    listen,
-                    ..Config::default()
-                })
-                .unwrap();
-            store
-        });
-        b.cluster().join(&a.cluster().invite(&[]).unwrap()).unwrap();
-        b.cluster().wait(Duration::from_secs(60)).unwrap();
-        let answer = b.local().unwrap().call_network(NetworkCall::Peers).unwrap();
-        let old: Vec<Old> = read(&answer).unwrap();
-        assert_eq!((old.len(), &*old[0].name), (1, "a"));
-
-        // Older processes send the values without names.
-        let new: Vec<PeerStatus> = read(&encode(&old)).unwrap();
-        assert_eq!((&new[0].id, new[0].traffic), (&old[0].id, old[0].traffic));
-        assert_eq!((new[0].pulls, new[0].comparing), (0, Duration::ZERO));
     }
 }

@@ -2,7 +2,6 @@
 //!
 //! A node that has left its cluster runs an offline driver, which answers calls but has no port.
 
-use std::slice;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, Weak};
@@ -22,7 +21,7 @@ use super::proto::{ClusterKey, Command, SharedTicket, Ticket};
 use super::request::{Query, Reply, Request};
 use super::resolver;
 use super::settings::{Settings, parse_address, parse_addresses};
-use crate::erasure::{self, Erasure};
+use crate::erasure;
 use crate::process::{Decision, Local, Network, NetworkCall, decode};
 use crate::writer::{Error, ErrorKind, Result, Writer, lock};
 
@@ -265,18 +264,9 @@ impl Handle {
                 self.request(drop, timeout.saturating_add(STORE_TIMEOUT))
             }
 
-            NetworkCall::Separate => self.request(Request::Separate(None), CALL_TIMEOUT),
-            NetworkCall::SeparateSince(time) => self.request(Request::Separate(time), CALL_TIMEOUT),
+            NetworkCall::Separate(time) => self.request(Request::Separate(time), CALL_TIMEOUT),
             NetworkCall::Share => self.share_erasures().map(|()| encode(&())),
-            NetworkCall::Erase(keys) => self.request_erasure(&Erasure::new(keys)?),
         }
-    }
-
-    /// Stores an erasure request, sends it to the other nodes, and returns its encoded id.
-    fn request_erasure(&self, request: &Erasure) -> Result<Vec<u8>> {
-        erasure::add(&mut &self.writer, slice::from_ref(request))?;
-        self.share_erasures()?;
-        Ok(encode(&request.id))
     }
 
     /// Sends a request to the driver, and waits for the encoded response.

@@ -25,8 +25,7 @@ use super::claim::Claim;
 use super::local::{Local, Opener};
 use super::lock_holder;
 use super::remote::Remote;
-use super::remote::compat::{self, Caller, Capability};
-use crate::directory::{no_store, with_format_warning};
+use crate::directory::no_store;
 use crate::platform::Stream;
 use crate::storage::SledIndex;
 use crate::writer::{Erasure, Error, ErrorKind, ReadMode, Result, lock};
@@ -232,14 +231,6 @@ impl Access {
         request.result(self.answer(&request.call)?)
     }
 
-    /// Fails like an unknown call if the lock holder is too old for `capability`. Writes nothing.
-    pub fn require(&self, capability: Capability) -> Result<()> {
-        self.with_retry(|session| match session.backend {
-            Backend::Remote(remote) => remote.require(&mut session.stream, capability),
-            Backend::Local { .. } | Backend::Closed => Ok(()),
-        })
-    }
-
     /// Returns a listener for the next change to `space`, if this process is the lock holder.
     pub fn subscribe(&self, space: &SpaceName) -> Result<Option<EventListener>> {
         self.with_retry(|session| match session.backend {
@@ -255,10 +246,7 @@ impl Access {
 
     /// The part of [`Access::call`] that is compiled only once, for all result types.
     fn answer(&self, call: &Call) -> Result<Reply> {
-        match self.with_retry(|session| session.call(call)) {
-            Err(error) if error.is_unsupported() => compat::emulate(self, call, error),
-            result => result,
-        }
+        self.with_retry(|session| session.call(call))
     }
 
     /// Records the requests in `others`, and carries out `erasure`. Returns the ids under which
@@ -267,17 +255,11 @@ impl Access {
         let requests = others.iter().chain([&erasure]);
         let ids = requests.map(|request| request.id.to_string()).collect();
 
-        let added = if others.is_empty() {
-            Ok(())
-        } else {
-            self.call(&Call::add_erasures(others))
-        };
-        match added.and_then(|()| self.call(&Call::erase_now(erasure.clone()))) {
-            Ok(false) => Ok(Vec::new()),
-            Ok(true) => Ok(ids),
-            Err(error) if error.is_unsupported() => Ok(vec![compat::erase(self, erasure)?]),
-            Err(error) => Err(error),
+        if !others.is_empty() {
+            self.call(&Call::add_erasures(others))?;
         }
+        let may_have_peers = self.call(&Call::erase_now(erasure))?;
+        Ok(if may_have_peers { ids } else { Vec::new() })
     }
 
     /// See [`Maintenance::index_in_background`](crate::Maintenance::index_in_background).
@@ -441,12 +423,6 @@ impl WeakHolder {
     }
 }
 
-impl Caller for Access {
-    fn call<T: DeserializeOwned>(&self, request: &Request<T>) -> Result<T> {
-        Access::call(self, request)
-    }
-}
-
 /// A sequence of calls that share state, such as the steps of a pull.
 struct Session<'a> {
     backend: &'a Backend,
@@ -460,10 +436,6 @@ impl Session<'_> {
         match self.backend {
             Backend::Local { local, .. } => {
                 dispatch(local, &mut self.pull, ReadMode::MayWrite, call.clone())
-            }
-            Backend::Remote(remote) if call.is_write() => {
-                with_format_warning(remote.folder(), || remote.call(&mut self.stream, call))
-                    .map(Reply::Encoded)
             }
             Backend::Remote(remote) => remote.call(&mut self.stream, call).map(Reply::Encoded),
             Backend::Closed => Err(Error::new(ErrorKind::Closed, "the store is closed")),

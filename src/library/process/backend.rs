@@ -15,7 +15,7 @@ use crate::directory::StoreDir;
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
 /// How long to wait for a lock holder that does not respond, or a server that has not taken the
-/// lock yet. Earlier versions do not respond while they open or close a store.
+/// lock yet.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a server waits for a lock holder that responds to begin closing the store.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,7 +105,8 @@ impl Backend {
 }
 
 /// Calls `attempt` until it no longer finds the store locked, or the lock holder seems to keep it.
-/// `attempt` gets a connection to the lock holder, if one responds.
+/// `attempt` gets a connection to the lock holder, if one responds. Fails at once if the lock
+/// holder is suspended or runs another version.
 fn retry_while_locked(
     directory: &Path,
     attempt: impl Fn(Option<Remote>) -> Result<Backend>,
@@ -117,6 +118,7 @@ fn retry_while_locked(
         let (holder, timeout) = match Remote::connect(directory) {
             Ok(remote) => (Some(remote), CLAIM_TIMEOUT),
             Err(error) if error.suspended_process().is_some() => return Err(error),
+            Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => return Err(error),
             Err(error) if error == in_transition() && start.elapsed() < TRANSITION_TIMEOUT => {
                 last_transition = Instant::now();
                 if start.elapsed() > TAKE_OVER_TIMEOUT && !has_warned {

@@ -3,9 +3,12 @@
 //! Local and remote callers use the same [`Call`] type and the same [`dispatch`] function. A result
 //! is only serialized when it goes to another process.
 //!
-//! Different versions of the program can share a store, so the name, fields, result and encoder of
-//! a call must never change. Add a new call instead. The encoder `encode_fields` includes field
-//! names, so that later versions can add fields to the result.
+//! Processes exchange calls only if they have the same [`VERSION`], so any call or result may
+//! change along with that number. A result that omits its empty fields needs the encoder
+//! `encode_fields`, which includes their names.
+
+#[cfg(test)]
+mod encoding;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,22 +23,24 @@ use consilience_crdt::replica::{
     BatchOutcome, Client, Next, Position, Response, State, VersionRow,
 };
 use serde::de::DeserializeOwned;
+use serde_bytes::ByteBuf;
 
 use super::local::{Local, Opener};
 use super::network::{NetworkCall, NetworkRequest};
 use super::request::Effect::{self, Control, Read, Upkeep, Write};
 use super::request::{LONG, SHORT, call_enum, decode};
-use super::status::{Incarnations, QuickStatus, Status};
+use super::status::{Incarnations, QuickStatus};
 use crate::deletion::{self, EngineWrites, Shows, SpaceErasure};
 use crate::erasure::{self, Erasure, Progress, Review};
 use crate::search::{PatternSelection, SearchHit};
 use crate::writer::{
-    Changes, Cursor, Damage, DumpChanges, DumpEnd, DumpStart, Latencies, Loss, Page, PastChange,
-    ReadMode, Reported, Result, Writes,
+    Changes, Cursor, Damage, DumpChanges, DumpStart, Latencies, Loss, Page, PastChange, ReadMode,
+    Reported, Result, Writes,
 };
 
-/// See [`Call::Version`].
-pub const VERSION: u32 = 6;
+/// The version of the encoding of all calls and results. A test in `calls/encoding.rs` fails if
+/// the encoding changes while this number does not.
+pub const VERSION: u32 = 7;
 
 /// A call whose result has the type `T`.
 pub struct Request<T> {
@@ -97,8 +102,6 @@ macro_rules! calls {
             }
         }
 
-        // Only earlier versions send some of the calls.
-        #[allow(dead_code)]
         impl Call {$(
             pub fn $new($($($field: $type),*)?) -> Request<$result> {
                 Request {
@@ -109,6 +112,7 @@ macro_rules! calls {
         )*}
 
         /// The result of the call of the same name. The variant itself is never sent.
+        #[cfg_attr(test, derive(serde::Deserialize))]
         pub enum Reply {
             $($name($result),)*
             /// A result from another process, or from the network.
@@ -160,37 +164,30 @@ calls! {
     citing = Citing(space: SpaceName, episode: EpisodeId)
         -> Vec<PatternId>, Read, LONG, encode, ids(space)
         => search.citing(&space, &[episode].into())?;
-    /// Like `FullHistory`, but omits changes that are not in the log.
-    history = History(space: SpaceName, id: PatternId)
+    /// With `is_full`, includes the changes that are not in the log.
+    history = History(space: SpaceName, id: PatternId, is_full: bool)
         -> Vec<PastChange>, Read, LONG, encode_fields, content(space)
-        => writer.history(&space, &id, false)?;
-    full_history = FullHistory(space: SpaceName, id: PatternId)
-        -> Vec<PastChange>, Read, LONG, encode_fields, content(space)
-        => writer.history(&space, &id, true)?;
+        => writer.history(&space, &id, is_full)?;
     states = States(space: SpaceName, from: Key) -> Page<State>, Read, SHORT, encode, content(space)
         => writer.states(&space, from)?;
     hashes = Hashes(space: SpaceName, dots: Vec<Dot>) -> Vec<Hash4>, Read, SHORT, encode, Nothing
         => writer.hashes(&space, dots)?;
-    end = End(space: SpaceName) -> Position, Read, SHORT, encode, ids(space)
-        => writer.start_dump(&space)?.position;
-    changes_since = ChangesSince(space: SpaceName, since: Position)
-        -> DumpEnd, Read, SHORT, encode, content(space)
-        => writer.changes_since(&space, since)?;
     versions = Versions(space: SpaceName) -> Versions, Read, SHORT, encode, Nothing
         => writer.inspect(&space, |replica| Ok(replica.versions().clone()))?;
     digests = Digests(space: SpaceName) -> BTreeMap<Key, Digest>, Read, SHORT, encode, Raw
         => writer.digests(&space)?;
     events_since = EventsSince(space: SpaceName, versions: Versions)
-        -> Option<Vec<u8>>, Read, SHORT, encode, Raw
-        => writer.inspect(&space, move |replica| replica.events_since(&versions))?;
-    apply = Apply(space: SpaceName, events: Arc<Vec<u8>>) -> bool, Write, LONG, encode, Nothing
-        => writer.apply(&space, events)? == BatchOutcome::All;
+        -> Option<ByteBuf>, Read, SHORT, encode, Raw
+        => writer.inspect(&space, move |replica| replica.events_since(&versions))?.map(ByteBuf::from);
+    apply = Apply(space: SpaceName, events: Arc<Vec<u8>>)
+        -> BatchOutcome, Write, LONG, encode, Nothing
+        => writer.apply(&space, events)?;
     write = Write(space: SpaceName, changes: Writes) -> usize, Write, LONG, encode, Nothing
         => {
             local.record_survivors(&space, &changes)?;
             writer.write(&space, changes)?
         };
-    /// Like `Write`, for a report from a consolidation engine.
+    /// Writes the report of a consolidation engine, and returns the outcome of each change.
     report = Report(space: SpaceName, changes: Writes)
         -> Vec<Reported>, Write, LONG, encode, Nothing
         => writer.report(space, changes)?;
@@ -209,18 +206,17 @@ calls! {
         => writer.load_step(&space, client, response)?;
     accept_loss = AcceptLoss(space: SpaceName) -> (), Write, LONG, encode, Nothing
         => deletion::accept_loss(writer, &space)?;
-    status = Status -> Status, Read, SHORT, encode, Nothing => local.status()?;
-    verify = Verify -> Damage, Read, LONG, encode, Nothing => writer.verify()?;
+    /// Also returns [`Damage::index_mismatches`], which the serde form of `Damage` omits.
+    verify = Verify -> (Damage, usize), Read, LONG, encode, Nothing
+        => {
+            let index_mismatches = writer.check_index()?.mismatches;
+            (writer.verify()?, index_mismatches)
+        };
     repair = Repair -> Damage, Write, LONG, encode, Nothing => writer.repair()?;
     compact = Compact -> (), Write, LONG, encode, Nothing => local.compact()?;
-    /// Handshake, which immediately returns [`VERSION`]. Older clients use this number to learn
-    /// which calls the lock holder supports, because a lock holder before version 6 closes the
-    /// connection on an unknown call.
+    /// The handshake that begins each connection, in which both sides state their [`VERSION`]. It
+    /// is the only call that processes of different versions exchange, so it must never change.
     version = Version(_client: u32) -> u32, Read, SHORT, encode, Nothing => VERSION;
-    /// Like `Apply`, but reports what is missing.
-    take = Take(space: SpaceName, events: Arc<Vec<u8>>)
-        -> BatchOutcome, Write, LONG, encode, Nothing
-        => writer.apply(&space, events)?;
     /// Detects forks, and returns this replica's version rows.
     compare = Compare(space: SpaceName, theirs: Vec<VersionRow>)
         -> Vec<VersionRow>, if theirs.is_empty() { Read } else { Control }, SHORT, encode, Nothing
@@ -230,7 +226,6 @@ calls! {
             writer.inspect(&space, move |replica| replica.compare(&theirs))?
         };
     /// Returns the replica id and the recent incarnations.
-    #[serde(rename = "Life")]
     incarnations = Incarnations -> Incarnations, Read, SHORT, encode, Nothing
         => local.incarnations();
     /// Gives this clone its own replica id. The field is the time of cloning, if known.
@@ -254,19 +249,15 @@ calls! {
     /// Erases patterns that have just been removed. Returns whether the store may have peers.
     erase_now = EraseNow(request: Erasure) -> bool, Write, LONG, encode, Nothing
         => local.erase(request)?;
-    format = Format -> u32, Read, SHORT, encode, Nothing => writer.format();
     matching = Matching(space: SpaceName, fields: Metadata)
         -> Vec<PatternId>, Read, LONG, encode, ids(space)
         => search.matching(&space, &fields)?;
-    /// Counts the patterns for which the index differs from the log.
-    check_index = CheckIndex -> usize, Read, LONG, encode, Nothing
-        => writer.check_index()?.mismatches;
     /// Full-text search within a selection.
-    search_where = SearchWhere(space: SpaceName, words: String, count: usize, among: PatternSelection)
+    search = Search(space: SpaceName, words: String, count: usize, among: PatternSelection)
         -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
         => search.full_text(&space, &words, count, &among)?;
     /// Vector search within a selection.
-    similar_where = SimilarWhere(space: SpaceName, query: Vec<f32>, count: usize, among: PatternSelection)
+    similar = Similar(space: SpaceName, query: Vec<f32>, count: usize, among: PatternSelection)
         -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
         => search.similar(&space, &query, count, &among, |_| true)?;
     /// Returns a number that changes when the space is dropped and added again.
@@ -279,7 +270,7 @@ calls! {
     indexing_progress = IndexingProgress(space: SpaceName)
         -> Option<u8>, Read, SHORT, encode, Nothing
         => search.progress(&space)?;
-    /// Like `EraseNow`, for a local space, about which other nodes must learn nothing.
+    /// Erases patterns of a local space, about which other nodes must learn nothing.
     erase_private = ErasePrivate(request: Erasure) -> (), Write, LONG, encode, Nothing
         => local.eraser.erase_private(request)?;
     /// Returns how far the store is with each erasure request.
@@ -292,7 +283,7 @@ calls! {
     /// Returns whether the lock holder has opened the store in shared mode.
     allows_takeover = AllowsTakeover -> bool, Read, SHORT, encode, Nothing
         => local.opener == Opener::Shared;
-    /// Like `Write`, for removals that no evidence undoes.
+    /// Writes removals that no evidence undoes.
     remove_forever = RemoveForever(space: SpaceName, removals: Writes)
         -> usize, Write, LONG, encode, Nothing
         => {
@@ -337,10 +328,10 @@ calls! {
     record_writes = RecordWrites(space: SpaceName, writes: EngineWrites)
         -> (), Write, LONG, encode, Nothing
         => local.retractor.record(&space, writes)?;
-    /// Like `Status`, without the roots for which large patterns would have to be read.
+    /// Returns the status, without the roots for which large patterns would have to be read.
     quick_status = QuickStatus -> QuickStatus, Read, SHORT, encode, Nothing
         => local.quick_status()?;
-    /// Like `View`, with a digest that also changes with the space, but needs no pattern.
+    /// Returns a digest that changes with the space but needs no pattern, and the pattern count.
     state_digest = StateDigest(space: SpaceName) -> (Digest, usize), Read, SHORT, encode, ids(space)
         => writer.inspect(&space, |replica| Ok((replica.state_digest()?, replica.len())))?;
     pattern_count = PatternCount(space: SpaceName) -> usize, Read, SHORT, encode, ids(space)
@@ -349,18 +340,15 @@ calls! {
         => writer.known_damage()?;
     has_damaged_log = HasDamagedLog(space: SpaceName) -> bool, Read, SHORT, encode, Nothing
         => writer.has_damaged_log(&space);
-    /// Only earlier versions send this, after a load. The load now ends a repair by itself.
-    end_repair = EndRepair(space: SpaceName, merged: Versions) -> (), Write, LONG, encode, Nothing
-        => drop((space, merged));
     losses = Losses -> BTreeMap<SpaceName, Loss>, Read, SHORT, encode_fields, Nothing
         => writer.losses()?;
     start_dump = StartDump(space: SpaceName) -> DumpStart, Read, LONG, encode_fields, ids(space)
         => writer.start_dump(&space)?;
-    /// Like `ChangesSince`, but does not need the log.
+    /// Compares a space with the digests of the patterns that a dump has written.
     dump_changes = DumpChanges(space: SpaceName, start: DumpStart, of: Arc<BTreeMap<Key, Digest>>)
         -> DumpChanges, Read, LONG, encode, content(space)
         => writer.dump_changes(&space, start, of)?;
-    /// Like `Write`, for the space and then for its tombstones, in one commit.
+    /// Removes patterns from the space and then from its tombstones, in one commit.
     remove_with_tombstones = RemoveWithTombstones(space: SpaceName, removals: Writes)
         -> [usize; 2], Write, LONG, encode, Nothing
         => {
@@ -373,98 +361,7 @@ calls! {
         => writer.set_texts(space, id, texts)?;
     stray_files = StrayFiles -> Vec<String>, Read, SHORT, encode, Nothing
         => writer.stray_files();
-    /// Like `Restore`, for states that the space has just merged.
+    /// Writes again the states that the space has just merged.
     reissue = Reissue(space: SpaceName, states: Arc<Vec<State>>) -> (), Write, LONG, encode, Nothing
         => writer.reissue(space, states)?;
-    /// Writes one [`Change::CiteAgain`]. The time `at` is in Unix milliseconds.
-    add = Add(space: SpaceName, id: PatternId, episodes: BTreeSet<EpisodeId>, at: u64)
-        -> usize, Write, LONG, encode, Nothing
-        => writer.write(&space, vec![(Change::CiteAgain(id, episodes), at)])?;
-
-    // Earlier versions know `SearchWhere` and `SimilarWhere` in these forms. Only
-    // `remote/compat.rs` creates them.
-    search = Search(space: SpaceName, words: String, count: usize)
-        -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
-        => search.full_text(&space, &words, count, &PatternSelection::of_fields(None))?;
-    search_among = SearchAmong(space: SpaceName, words: String, count: usize, fields: Metadata)
-        -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
-        => search.full_text(&space, &words, count, &PatternSelection::of_fields(Some(&fields)))?;
-    similar = Similar(space: SpaceName, query: Vec<f32>, count: usize)
-        -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
-        => search.similar(&space, &query, count, &PatternSelection::of_fields(None), |_| true)?;
-    similar_among = SimilarAmong(space: SpaceName, query: Vec<f32>, count: usize, fields: Metadata)
-        -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
-        => search.similar(&space, &query, count, &PatternSelection::of_fields(Some(&fields)), |_| true)?;
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn older_clients_can_decode_patterns() {
-        /// The fields of a pattern in the first version.
-        #[derive(serde::Deserialize)]
-        struct Old {
-            id: PatternId,
-            label: Option<String>,
-            is_conflict: bool,
-        }
-        let local = Local::in_memory().unwrap();
-        let space = SpaceName::new("s").unwrap();
-        local.create_space(&space).unwrap();
-        let observation = crate::Observation::new("p").label("a label").text("a text");
-        local
-            .writer
-            .write(&space, vec![observation.into_change().unwrap()])
-            .unwrap();
-        let call = Call::Get(space, PatternId::new("p").unwrap());
-        let reply = dispatch(&local, &mut Client::default(), ReadMode::MayWrite, call)
-            .unwrap()
-            .into_bytes();
-        let old = decode::<Option<Old>>(&reply).unwrap().unwrap();
-        assert_eq!(
-            (old.id.as_str(), old.label.as_deref()),
-            ("p", Some("a label"))
-        );
-        assert!(!old.is_conflict);
-        let new: Option<Pattern> = decode(&reply).unwrap();
-        assert_eq!(new.unwrap().text.unwrap(), "a text");
-    }
-
-    /// Other versions depend on this encoding. Calls may be added, but never changed.
-    #[test]
-    fn the_encoding_of_calls_is_stable() {
-        let space = || SpaceName::new("s").unwrap();
-        let pattern = || PatternId::new("p").unwrap();
-        let calls: [(Call, &[u8]); 9] = [
-            (
-                Call::Network(NetworkCall::Join("t".into(), true)),
-                b"\x81\xa7Network\x81\xa4Join\x92\xa1t\xc3",
-            ),
-            (Call::Spaces, b"\xa6Spaces"),
-            (Call::Get(space(), pattern()), b"\x81\xa3Get\x92\xa1s\xa1p"),
-            (
-                Call::Changes(space(), None, 5),
-                b"\x81\xa7Changes\x93\xa1s\xc0\x05",
-            ),
-            (
-                Call::Network(NetworkCall::Peers),
-                b"\x81\xa7Network\xa5Peers",
-            ),
-            (Call::Version(2), b"\x81\xa7Version\x02"),
-            (
-                Call::Apply(space(), Arc::new(vec![1, 200])),
-                b"\x81\xa5Apply\x92\xa1s\x92\x01\xcc\xc8",
-            ),
-            (
-                Call::Write(space(), Arc::default()),
-                b"\x81\xa5Write\x92\xa1s\x90",
-            ),
-            (Call::EraseDue, b"\xa8EraseDue"),
-        ];
-        for (call, bytes) in calls {
-            assert_eq!(encode(&call), bytes);
-        }
-    }
 }

@@ -5,6 +5,9 @@
 //! sends a [`Call`] and the server replies with a [`Response`]. Each connection has its own thread,
 //! which holds a strong reference to the store only while it executes a call.
 //!
+//! A connection begins with the handshake [`Call::Version`]. Unless the client states this
+//! process's [`VERSION`] there, all its other calls are refused.
+//!
 //! The socket exists from before the store is opened until after it is closed. Both can take
 //! minutes, during which the handshake fails with [`in_transition`], so that others know to wait.
 
@@ -23,7 +26,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::connections::Connections;
-use super::calls::{Call, Reply, dispatch};
+use super::calls::{Call, Reply, VERSION, dispatch};
 use super::local::{Local, Opener};
 use super::request::{SHORT, decode};
 use super::response::Response;
@@ -39,14 +42,25 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The longest that a single call may wait for changes, in milliseconds.
 const WAIT_MAX_MS: u64 = 1000;
-const UNKNOWN_CALL: &str = "the process that has the store open runs an older version of consilience, which does not \
-                            support this: restart that process (its PID is in the store's LOCK file)";
 
 /// The response to a handshake while the store is being opened or closed. Other versions compare
 /// its kind and its message, so neither may change.
 pub fn in_transition() -> Error {
     let message = "another process is opening or closing the store";
     Error::new(ErrorKind::NotFound, message)
+}
+
+/// The response to the calls of a client that has not stated this process's [`VERSION`].
+///
+/// Only a client that ignores the result of the handshake gets this far. Such a client hides an
+/// error in the handshake itself, and after `ProcessTooOld` it would go on with default values.
+fn refusal() -> Error {
+    let message = format!(
+        "process {} has the store open and runs a newer version of consilience: restart this \
+         program with that version",
+        std::process::id()
+    );
+    Error::locked(ErrorReason::StoreInUse, message)
 }
 
 /// The store that new connections get.
@@ -183,18 +197,30 @@ fn serve(mut stream: Stream, number: u64, store: &Weak<Local>, connections: &Con
     let mut pull = Client::default();
     // A client that does not read its reply is disconnected.
     let _ = stream.set_write_timeout(SHORT);
+    let mut client_version = None;
     loop {
         let mut call = match receive(&mut stream) {
+            Ok(Call::Version(version)) => {
+                // This is not the connection's first call, until which it is safe from eviction.
+                client_version = Some(version);
+                let reply = match store.strong_count() {
+                    0 => Err(in_transition()),
+                    _ => Ok(encode(&VERSION)),
+                };
+                let is_serving = reply.is_ok();
+                if respond(&mut stream, reply).is_ok() && is_serving {
+                    continue;
+                }
+                break;
+            }
             Err(error) if !is_store_error(&error) => break,
-            call => call.map_err(|_| Error::locked(ErrorReason::ProcessTooOld, UNKNOWN_CALL)),
+            _ if client_version != Some(VERSION) => Err(refusal()),
+            call => call.map_err(|error| Error::wrap(ErrorKind::Format, error)),
         };
         if matches!(call, Ok(Call::Network(_))) {
             wait_for_network(store);
         }
         let Some(local) = store.upgrade() else {
-            if matches!(call, Ok(Call::Version(_))) {
-                drop(respond(&mut stream, Err(in_transition())));
-            }
             break;
         };
 

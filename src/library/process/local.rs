@@ -258,7 +258,7 @@ impl Local {
             // The network restarts with the new id.
             let peer_id = || decode::<String>(&network.call(NetworkCall::PeerId)?);
             let old = peer_id()?;
-            network.call(NetworkCall::SeparateSince(cloned_at))?;
+            network.call(NetworkCall::Separate(cloned_at))?;
             let new = peer_id()?;
             if new == old {
                 let message = "cannot assign a new peer id: see the log messages";
@@ -334,11 +334,6 @@ impl Local {
             Some(store_dir) if store_dir.is_read_only() => Err(read_only(store_dir.folder())),
             _ => Ok(self.log.check_not_replaced()?),
         }
-    }
-
-    pub fn status(&self) -> Result<Status> {
-        self.quick_status()?
-            .with_roots(|space| self.writer.totals(space))
     }
 
     pub fn quick_status(&self) -> Result<QuickStatus> {

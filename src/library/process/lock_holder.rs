@@ -24,7 +24,16 @@ pub fn check(directory: &Path) -> Result<()> {
 
 /// Fails if the process that has locked `file` is suspended.
 pub fn check_file(file: &Path) -> Result<()> {
-    check_process(|| locking_process(file).or_else(|| recorded_pid(file)))
+    check_process(|| pid_of(file))
+}
+
+/// Returns the PID of the lock holder of the store in `directory`, if it is known.
+pub fn pid(directory: &Path) -> Option<u32> {
+    pid_of(&directory.join("LOCK"))
+}
+
+fn pid_of(file: &Path) -> Option<u32> {
+    locking_process(file).or_else(|| recorded_pid(file))
 }
 
 /// Like [`check`], but never takes the lock, so it is safe to call often. Only effective on systems

@@ -1,7 +1,7 @@
 //! The interface between a store and its network, and the status types that it returns.
 //!
 //! The `net` module implements [`Network`] if its feature is enabled. These types are also sent
-//! between processes of different versions, so their encoding must stay compatible.
+//! between processes, and programs store the serde forms of the public ones.
 
 mod configured;
 
@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 
 pub use self::configured::{ConfiguredPeer, ConfiguredState};
-use consilience_crdt::model::{Key, SpaceName};
+use consilience_crdt::model::SpaceName;
 
 use super::request::Effect::{self, Control, Read};
 use super::request::{LONG, SHORT, call_enum};
@@ -49,7 +49,14 @@ macro_rules! network_calls {
             NetworkCall { $($(#[$meta])* $name $(($($field: $type),*))?, $effect, $timeout;)* }
         }
 
-        #[allow(dead_code, reason = "some calls only come from older processes")]
+        /// The result of each call, for the test of their encodings.
+        #[cfg(test)]
+        #[derive(Deserialize)]
+        #[expect(dead_code, reason = "only the shape is read")]
+        pub enum NetworkReply {
+            $($name($result),)*
+        }
+
         impl NetworkCall {$(
             pub fn $new($($($field: $type),*)?) -> NetworkRequest<$result> {
                 NetworkRequest(Self::$name $(($($field),*))?, PhantomData)
@@ -74,12 +81,9 @@ network_calls! {
     set_admission = SetAdmission(admission: Admission) -> (), Control, SHORT;
     isolate = Isolate(peers: Vec<String>) -> (), Control, SHORT;
     find_peer = FindPeer(text: String) -> String, Read, SHORT;
-    separate = Separate -> (), Control, SHORT;
-    /// Like `Separate`, given the time of cloning in milliseconds since the Unix epoch.
-    separate_since = SeparateSince(cloned_at: Option<u64>) -> (), Control, SHORT;
+    /// Gives the node new ids. The field is the time of cloning in Unix milliseconds, if known.
+    separate = Separate(cloned_at: Option<u64>) -> (), Control, SHORT;
     leave = Leave -> (), Control, SHORT;
-    /// Asks all nodes to erase these removed patterns. Only older processes send this.
-    erase = Erase(keys: Vec<Key>) -> String, Control, SHORT;
     /// Lists which nodes have completed an erasure.
     erased = Erased(request: String) -> Vec<ErasedNode>, Read, SHORT;
     /// Sends new erasure requests to the other nodes: see `erasure/list.rs`.
@@ -159,7 +163,7 @@ pub struct PeerStatus {
     pub last_contact: Option<SystemTime>,
     /// Why the last connection failed or ended, or which limit or damage keeps spaces from syncing.
     pub failure: Option<String>,
-    // Responses from older processes omit the following fields.
+    // A status that a program has stored may lack the following fields.
     /// The number of completed pulls from the peer since the store was opened. A pull fetches the
     /// new events of one space. A poll, which checks all spaces for changes, counts as one.
     #[serde(default)]
@@ -279,7 +283,7 @@ pub enum PeerState {
         /// The time of the last contact.
         since: Option<SystemTime>,
     },
-    /// The peer runs an incompatible version.
+    /// The peer speaks another version of the sync protocol, and is refused.
     NeedsUpgrade,
     /// The peer has been revoked.
     Revoked,

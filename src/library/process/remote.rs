@@ -1,12 +1,10 @@
 //! The client side of the control socket, which sends calls to the process that has the store open
-//! (the lock holder). `control.rs` is the server, and `compat.rs` converts calls for a lock holder
-//! of an earlier version.
+//! (the lock holder). `control.rs` is the server. Each connection begins with a handshake, which
+//! fails unless both processes have the same [`VERSION`].
 //!
 //! A connection that closes without a response is inconclusive: the lock holder may have exited,
 //! may be closing the store, or may have hit its connection limit. Only the store's lock shows who
 //! has it open.
-
-pub(super) mod compat;
 
 use std::io::{self, ErrorKind as Io, Read, Write};
 use std::path::{Path, PathBuf};
@@ -14,9 +12,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use self::compat::Capability;
 use super::calls::{Call, VERSION};
-use super::control::{SOCKET, is_store_error, receive, send};
+use super::control::{SOCKET, in_transition, is_store_error, receive, send};
 use super::lock_holder;
 use super::request::decode;
 use super::response::Response;
@@ -25,16 +22,12 @@ use crate::writer::{Error, ErrorKind, ErrorReason, Result, lock};
 
 /// After this long without progress, check whether the lock holder is suspended.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The first version that responds to an unknown call. Earlier ones close the connection.
-const REJECTS_UNKNOWN_CALLS: u32 = 6;
 
 /// A pool of connections to the process that has the store open.
 pub struct Remote {
     directory: PathBuf,
     idle: Mutex<Vec<Stream>>,
     is_lost: AtomicBool,
-    /// The latest capability that the lock holder has shown.
-    confirmed: Mutex<Option<Capability>>,
 }
 
 impl Remote {
@@ -42,7 +35,7 @@ impl Remote {
     pub fn connect(directory: &Path) -> Result<Self> {
         // A closing lock holder still accepts connections, so only a handshake shows that it is
         // serving.
-        let (Response(reply), stream) = handshake(directory).map_err(|error| {
+        let stream = handshake(directory).map_err(|error| {
             error.downcast().unwrap_or_else(|error| {
                 let message = format!(
                     "no process has the store in {} open ({error})",
@@ -51,12 +44,10 @@ impl Remote {
                 Error::from_io(ErrorKind::NotFound, message, error)
             })
         })?;
-        reply?;
         Ok(Self {
             directory: directory.into(),
             idle: vec![stream].into(),
             is_lost: false.into(),
-            confirmed: Mutex::default(),
         })
     }
 
@@ -66,7 +57,6 @@ impl Remote {
             directory: directory.into(),
             idle: Mutex::default(),
             is_lost: AtomicBool::new(true),
-            confirmed: Mutex::default(),
         }
     }
 
@@ -82,8 +72,6 @@ impl Remote {
     /// Performs a call on `stream`, or on a pooled or new connection if `stream` is `None`. The
     /// connection that delivered the response is left in `stream`. Returns the encoded result.
     pub fn call(&self, stream: &mut Option<Stream>, call: &Call) -> Result<Vec<u8>> {
-        let converted = compat::form_for_earlier_versions(call);
-        let call = converted.as_ref().unwrap_or(call);
         let response = match stream.take() {
             Some(stream) => exchange(stream, &self.directory, call),
             None => self.call_pooled(call),
@@ -97,48 +85,18 @@ impl Remote {
                     reply => return reply,
                 }
             }
+            Err(Ok(error)) if error == in_transition() => disconnected(io::Error::other(error)),
             Err(Ok(error)) if error.suspended_process().is_none() => return Err(error),
             Err(Ok(error)) => error,
-            Err(Err(error)) => {
-                let message = format!(
-                    "the process that has the store open closed the connection ({error}); if this \
-                     happens again, it may be running an older version of consilience: restart it \
-                     (its PID is in the store's LOCK file)"
-                );
-                let reason = if self.drops_unknown_calls() {
-                    ErrorReason::ProcessTooOld
-                } else {
-                    ErrorReason::ProcessDisconnected
-                };
-                Error::locked(reason, message).with_source(error)
-            }
+            Err(Err(error)) => disconnected(error),
         };
         self.is_lost.store(true, Ordering::Relaxed);
         Err(error)
     }
 
-    /// Fails unless the lock holder has `capability`. A refusal is not cached, because it asks the
-    /// user to restart that process.
-    pub fn require(&self, stream: &mut Option<Stream>, capability: Capability) -> Result<()> {
-        if *lock(&self.confirmed) < Some(capability) {
-            self.call(stream, &capability.witness())?;
-            *lock(&self.confirmed) = Some(capability);
-        }
-        Ok(())
-    }
-
     /// Returns a connection to the pool. It must have no outstanding response.
     pub fn release(&self, stream: Stream) {
         lock(&self.idle).push(stream);
-    }
-
-    /// Whether the lock holder is still serving, and is of a version that closes the connection
-    /// after an unknown call.
-    fn drops_unknown_calls(&self) -> bool {
-        let Ok((Response(Ok(reply)), _)) = handshake(&self.directory) else {
-            return false;
-        };
-        decode::<u32>(&reply).is_ok_and(|version| version < REJECTS_UNKNOWN_CALLS)
     }
 
     fn call_pooled(&self, call: &Call) -> io::Result<(Response, Stream)> {
@@ -147,22 +105,45 @@ impl Remote {
             Some(Ok(response)) => Ok(response),
             Some(Err(error)) if is_store_error(&error) => Err(error),
             // The lock holder may have evicted the idle connection, so try a new one.
-            _ => {
-                // Another process may answer it.
-                *lock(&self.confirmed) = None;
-                exchange(open_connection(&self.directory)?, &self.directory, call)
-            }
+            _ => exchange(handshake(&self.directory)?, &self.directory, call),
         }
     }
 }
 
-/// Asks the lock holder for its version, on a new connection.
-fn handshake(directory: &Path) -> io::Result<(Response, Stream)> {
-    exchange(
-        open_connection(directory)?,
-        directory,
-        &Call::version(VERSION).call,
-    )
+fn disconnected(cause: io::Error) -> Error {
+    let message = format!("the process that has the store open closed the connection ({cause})");
+    Error::locked(ErrorReason::ProcessDisconnected, message).with_source(cause)
+}
+
+/// Opens a connection on which the lock holder has stated this process's [`VERSION`]. If the lock
+/// holder responds with anything else, the I/O error wraps an [`Error`].
+fn handshake(directory: &Path) -> io::Result<Stream> {
+    let call = Call::version(VERSION).call;
+    let (Response(reply), stream) = exchange(open_connection(directory)?, directory, &call)?;
+    match reply.and_then(|bytes| decode(&bytes)) {
+        Ok(VERSION) => Ok(stream),
+        Ok(version) => Err(io::Error::other(other_version(directory, version))),
+        Err(error) => Err(io::Error::other(error)),
+    }
+}
+
+/// The error for a lock holder with another `version`. It asks to restart the older process.
+fn other_version(directory: &Path, version: u32) -> Error {
+    let holder = match lock_holder::pid(directory) {
+        Some(pid) => format!("process {pid}"),
+        None => "another process".into(),
+    };
+    let (age, outdated) = if version < VERSION {
+        ("an older", "that process with this version")
+    } else {
+        ("a newer", "this program with that version")
+    };
+    let message = format!(
+        "{holder} has the store in {} open and runs {age} version of consilience: restart \
+         {outdated}",
+        directory.display()
+    );
+    Error::locked(ErrorReason::ProcessTooOld, message)
 }
 
 /// Opens a new connection to the lock holder of the store in `directory`.
@@ -252,80 +233,89 @@ mod tests {
     use std::thread;
 
     use consilience_crdt::model::codec::encode;
-    use serde::Serialize;
 
     use super::*;
     use crate::process::Local;
     use crate::process::control::ControlServer;
 
-    /// Reports `version` in the handshake, and closes the connection after any call but `Spaces`.
-    fn serve_and_disconnect(directory: &Path, version: u32) {
+    /// Answers the handshake of each connection with the next of `versions`, and closes the
+    /// connection at its first call.
+    fn serve_handshakes(directory: &Path, versions: Vec<Result<u32>>) {
         let mut listener = crate::platform::Listener::bind(&directory.join(SOCKET)).unwrap();
         thread::spawn(move || {
-            while let Ok(mut stream) = listener.accept() {
-                while let Ok(call) = receive(&mut stream) {
-                    let reply: Result<Vec<u8>> = match call {
-                        Call::Version(_) => Ok(encode(&version)),
-                        Call::Spaces => Ok(encode(&["default"])),
-                        _ => break,
-                    };
-                    send(&mut stream, &reply).unwrap();
-                }
+            for version in versions {
+                let mut stream = listener.accept().unwrap();
+                assert!(matches!(receive(&mut stream), Ok(Call::Version(VERSION))));
+                send(&mut stream, &version.map(|version| encode(&version))).unwrap();
+                drop(receive::<Call>(&mut stream));
             }
         });
     }
 
     #[test]
-    fn a_call_unknown_to_an_older_server_suggests_a_restart() {
+    fn a_lock_holder_of_another_version_is_refused_and_the_older_process_is_named() {
         let directory = tempfile::tempdir().unwrap();
-        serve_and_disconnect(directory.path(), 5);
-        let remote = Remote::connect(directory.path()).unwrap();
-        let spaces = remote.call(&mut None, &Call::Spaces).unwrap();
-        assert_eq!(decode::<Vec<String>>(&spaces).unwrap(), ["default"]);
-        assert!(!remote.is_lost());
-        let error = remote.call(&mut None, &Call::Compact).unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::Locked);
-        assert_eq!(error.reason(), Some(ErrorReason::ProcessTooOld));
-        assert!(error.to_string().contains("restart it"), "{error}");
-        // The next call is a new attempt.
-        assert!(remote.is_lost() && remote.call(&mut None, &Call::Spaces).is_ok());
-    }
-
-    #[test]
-    fn a_disconnect_by_a_current_server_is_not_blamed_on_its_version() {
-        let directory = tempfile::tempdir().unwrap();
-        serve_and_disconnect(directory.path(), VERSION);
-        let remote = Remote::connect(directory.path()).unwrap();
-        let error = remote.call(&mut None, &Call::Compact).unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::Locked);
-        assert_eq!(error.reason(), Some(ErrorReason::ProcessDisconnected));
-    }
-
-    #[test]
-    fn an_unknown_call_returns_an_error_and_keeps_the_connection() {
-        #[derive(Serialize)]
-        enum Later {
-            Unknown(u8),
+        serve_handshakes(directory.path(), vec![Ok(VERSION - 1), Ok(VERSION + 1)]);
+        for advice in ["restart that process", "restart this program"] {
+            let error = Remote::connect(directory.path()).err().unwrap();
+            assert_eq!(error.reason(), Some(ErrorReason::ProcessTooOld));
+            assert!(error.to_string().contains(advice), "{error}");
         }
+    }
+
+    #[test]
+    fn a_successor_of_another_version_gets_no_call() {
         let directory = tempfile::tempdir().unwrap();
-        let local = Local::in_memory().unwrap();
-        let local = Arc::new(local);
-        let _server = ControlServer::start(directory.path())
-            .unwrap()
-            .serve(&local);
-        let mut stream = open_connection(directory.path()).unwrap();
-        send(&mut stream, &Later::Unknown(1)).unwrap();
-        let error = receive::<Response>(&mut stream).unwrap().0.unwrap_err();
+        serve_handshakes(directory.path(), vec![Ok(VERSION), Ok(VERSION - 1)]);
+        let remote = Remote::connect(directory.path()).unwrap();
+        let error = remote.call(&mut None, &Call::Compact).unwrap_err();
         assert_eq!(error.reason(), Some(ErrorReason::ProcessTooOld));
-        assert!(
-            error.to_string().contains("restart that process"),
-            "{error}"
-        );
-        send(&mut stream, &Call::Version(VERSION)).unwrap();
-        assert_eq!(
-            decode::<u32>(&receive::<Response>(&mut stream).unwrap().0.unwrap()),
-            Ok(VERSION)
-        );
+    }
+
+    #[test]
+    fn a_lock_holder_that_disconnects_or_is_closing_is_lost() {
+        for second in [Ok(VERSION), Err(in_transition())] {
+            let directory = tempfile::tempdir().unwrap();
+            serve_handshakes(directory.path(), vec![Ok(VERSION), second]);
+            let remote = Remote::connect(directory.path()).unwrap();
+            let error = remote.call(&mut None, &Call::Compact).unwrap_err();
+            assert_eq!(error.reason(), Some(ErrorReason::ProcessDisconnected));
+            assert!(remote.is_lost());
+        }
+    }
+
+    #[test]
+    fn a_client_is_refused_unless_it_has_stated_this_version() {
+        let directory = tempfile::tempdir().unwrap();
+        let local = Arc::new(Local::in_memory().unwrap());
+        let server = ControlServer::start(directory.path()).unwrap();
+        let _service = server.serve(&local);
+
+        for version in [None, Some(VERSION - 1), Some(VERSION + 1), Some(VERSION)] {
+            let mut stream = open_connection(directory.path()).unwrap();
+            if let Some(version) = version {
+                send(&mut stream, &Call::Version(version)).unwrap();
+                let Response(reply) = receive(&mut stream).unwrap();
+                assert_eq!(decode(&reply.unwrap()), Ok(VERSION));
+            }
+
+            let [unknown, known] = ["Unknown", "Spaces"].map(|call| {
+                send(&mut stream, &call).unwrap();
+                receive::<Response>(&mut stream).unwrap().0
+            });
+            if version == Some(VERSION) {
+                assert_eq!(unknown.unwrap_err().kind(), ErrorKind::Format);
+                known.unwrap();
+            } else {
+                assert_eq!(unknown, known);
+                let error = known.unwrap_err();
+                assert_eq!(error.reason(), Some(ErrorReason::StoreInUse));
+                assert!(
+                    error.to_string().contains("restart this program"),
+                    "{error}"
+                );
+            }
+        }
     }
 
     #[test]

@@ -1,5 +1,4 @@
-//! What a store reports about itself. Other processes decode these types, so their fields must not
-//! change.
+//! What a store reports about itself.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -96,8 +96,7 @@ impl Cluster<'_> {
     /// changes. `None` if it replicates every space that has not been paused or dropped.
     ///
     /// Fails with [`ErrorKind::NotConnected`] if neither `connect` nor `connect_when_needed` has
-    /// been called, and with [`ErrorKind::Locked`] if a process of an older version has the store
-    /// open.
+    /// been called.
     pub fn space_filter(&self) -> Result<Option<Vec<SpaceName>>> {
         self.store.network(&NetworkCall::space_filter())
     }
@@ -230,8 +229,7 @@ impl Cluster<'_> {
         self.store.network(&NetworkCall::peers())
     }
 
-    /// Returns the state of each entry in the `peers` of the node's configuration. Empty if a
-    /// process of an earlier version has the store open.
+    /// Returns the state of each entry in the `peers` of the node's configuration.
     pub fn configured_peers(&self) -> Result<Vec<ConfiguredPeer>> {
         self.store.network(&NetworkCall::configured_peers())
     }

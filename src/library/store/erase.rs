@@ -69,9 +69,9 @@ impl Space {
     /// [history](crate::Inspector::history) of all its patterns. Every node rebuilds its indexes.
     ///
     /// The local erasure always runs to completion. The call then waits up to `timeout` for the
-    /// other connected nodes. Offline nodes erase the patterns when they reconnect, unless they run
-    /// an older version. Returns the known nodes, or only this node if the store has never been
-    /// connected or the space is not replicated.
+    /// other connected nodes. Offline nodes erase the patterns when they reconnect. Returns the
+    /// known nodes, or only this node if the store has never been connected or the space is not
+    /// replicated.
     ///
     /// If another node wrote to a pattern concurrently with the removal, the pattern reappears with
     /// that write and the call returns immediately; check with [`Space::get`]. The state that a
@@ -111,7 +111,6 @@ impl Space {
     /// See [`Maintenance::erase_space`](crate::Maintenance::erase_space).
     pub(super) fn erase_all(&self, timeout: Duration) -> Result<Vec<ErasedNode>> {
         let is_vacant = || self.call(Call::is_vacant);
-        // An earlier version rejects the first call. It would report nodes as done that are not.
         if is_vacant()? && self.replication().versions()? == Versions::default() {
             let message = format!(
                 "space \"{}\" has never held anything on this node",
@@ -221,11 +220,7 @@ impl Space {
 
     /// Whether the log of the tombstones is damaged, so that healthy nodes do not merge them.
     pub(super) fn has_damaged_tombstones(&self) -> Result<bool> {
-        match self.tombstone_space().call(Call::has_damaged_log) {
-            // Only the lock holder of an earlier version fails for a missing space.
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-            result => result,
-        }
+        self.tombstone_space().call(Call::has_damaged_log)
     }
 
     /// Waits until the connected nodes have completed the requests, or until `has_reappeared` finds
@@ -388,12 +383,7 @@ impl Space {
         let store = &self.store;
         // The settings are replicated, under a name like that of a tombstone space.
         if self.name.is_local() && !self.name.is_of_removed() {
-            match store.call(&Call::erase_private(erasure)) {
-                // A process of an older version has the store open. The fallback is here because a
-                // compaction first expires the trash, which takes several calls.
-                Err(error) if error.is_unsupported() => store.maintenance().compact()?,
-                result => result?,
-            }
+            store.call(&Call::erase_private(erasure))?;
             return Ok(Vec::new());
         }
 

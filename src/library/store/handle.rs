@@ -17,8 +17,7 @@ use serde::de::DeserializeOwned;
 use self::cached::{FeedCounters, FirstSync, Views};
 use self::long_polls::LongPolls;
 use crate::process::{
-    Access, Call, Capability, Claim, Effect, Local, NetworkRequest, QuickStatus, Request, Status,
-    no_network,
+    Access, Call, Claim, Effect, Local, NetworkRequest, QuickStatus, Request, Status, no_network,
 };
 use crate::writer::{Error, ErrorKind, Journal, Result, lock};
 
@@ -215,7 +214,7 @@ impl Store {
 
     /// Returns whether the process that has the store open has opened it as
     /// [shared](crate::OpenOptions::shared). If not, that program may fail to start again once
-    /// another process has taken over. Fails if it runs an earlier version.
+    /// another process has taken over.
     pub fn allows_takeover(&self) -> Result<bool> {
         self.call(&Call::allows_takeover())
     }
@@ -363,14 +362,6 @@ impl Store {
             self.check_mode()?;
         }
         self.0.access.call(request)
-    }
-
-    /// Returns whether the process that has the store open is recent enough for `capability`.
-    pub(crate) fn supports(&self, capability: Capability) -> Result<bool> {
-        match self.0.access.require(capability) {
-            Err(error) if error.is_unsupported() => Ok(false),
-            result => result.map(|()| true),
-        }
     }
 
     /// Like [`Store::call`], for a call that the network handles.

@@ -39,19 +39,16 @@ impl Inspector<'_> {
     ///
     /// Changes that are not in the log only include the parts that have not been
     /// removed or overwritten; see [`PastChange::is_partial`].
-    ///
-    /// Fails with [`ErrorKind::Locked`](crate::ErrorKind::Locked) if the process that has the store
-    /// open runs an older version that only supports [`logged_history`](Self::logged_history).
     pub fn history(&self, pattern: impl AsRef<str>) -> Result<Vec<PastChange>> {
         let id = PatternId::new(pattern.as_ref())?;
-        self.space.call(|space| Call::full_history(space, id))
+        self.space.call(|space| Call::history(space, id, true))
     }
 
     /// Like [`history`](Self::history), but only returns the changes that are still in the log.
     /// That excludes changes that arrived merged into a pattern's state during a catch-up.
     pub fn logged_history(&self, pattern: impl AsRef<str>) -> Result<Vec<PastChange>> {
         let id = PatternId::new(pattern.as_ref())?;
-        self.space.call(|space| Call::history(space, id))
+        self.space.call(|space| Call::history(space, id, false))
     }
 
     /// Returns `true` if this node has any trace of a pattern: it exists, it was removed but still
@@ -82,7 +79,7 @@ impl Inspector<'_> {
         let key = key(self.space.name(), id);
         let space = Erasure::space_digest(&self.space.name);
         let is_retired = self.space.trash().retired()?.contains(id.as_str())?;
-        // The calls fail if a process of an older version has the store open.
+        // A store that is not writable cannot list its requests.
         let mut requests = self.space.store.erasures().unwrap_or_default();
         requests.retain(|request| {
             request.keys.contains(&key)
@@ -174,9 +171,6 @@ impl Inspector<'_> {
     /// Returns how much of the running build or update of the space's search index is done, in
     /// percent, or `None` if none is running. Does not wait for it, so another thread can poll this
     /// during a slow search.
-    ///
-    /// Fails with [`ErrorKind::Locked`](crate::ErrorKind::Locked) if an older version has the store
-    /// open.
     pub fn indexing_progress(&self) -> Result<Option<u8>> {
         self.space.call(Call::indexing_progress)
     }

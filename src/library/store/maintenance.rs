@@ -15,9 +15,9 @@ use super::cluster::peer_id::PeerId;
 use super::format0;
 use super::handle::Store;
 use super::space::parse_ids;
-use crate::process::{Call, Capability, ErasedNode, Incarnations};
+use crate::process::{Call, ErasedNode, Incarnations};
 use crate::writer::{Damage, milliseconds};
-use crate::writer::{ErrorKind, ErrorReason, Result};
+use crate::writer::{ErrorReason, Result};
 
 /// The operations that keep a store healthy, returned by [`Store::maintenance`].
 #[derive(Clone, Debug)]
@@ -40,13 +40,12 @@ impl Store {
 impl Maintenance<'_> {
     /// Reads the whole log, compares the index with it, and returns what is damaged or lost.
     ///
-    /// Blocks writes while it runs. The comparison builds a second index of each space in memory,
-    /// and is skipped with a warning if a process of an earlier version has the store open.
+    /// Blocks writes while it runs. The comparison builds a second index of each space in memory.
     pub fn verify(&self) -> Result<Damage> {
-        let index_mismatches = self.store.call(&Call::check_index())?;
+        let (damage, index_mismatches) = self.store.call(&Call::verify())?;
         Ok(Damage {
             index_mismatches,
-            ..self.store.call(&Call::verify())?
+            ..damage
         })
     }
 
@@ -90,7 +89,6 @@ impl Maintenance<'_> {
     /// for tombstones, the state of each [`Feed`](crate::Feed), and the [`Trash`](crate::Trash).
     /// Frees space but fails if [deleted episodes](Self::retract_episodes) cannot be removed yet.
     pub fn compact(&self) -> Result<()> {
-        self.expire_in_earlier_version()?;
         self.store.call(&Call::compact())
     }
 
@@ -104,12 +102,12 @@ impl Maintenance<'_> {
     /// erasure,** and a node that has missed the erasure undoes what its own feeds have written.
     ///
     /// A node [is done](ErasedNode::is_done) once it has confirmed that it holds nothing else. A
-    /// node that is away, has paused the space or runs an earlier version cannot confirm, and may
-    /// keep what this node has never received. Repeat the call until all nodes are done. Machines
-    /// that only share a folder are not listed: they erase the space when they sync.
+    /// node that is away or has paused the space cannot confirm, and may keep what this node has
+    /// never received. Repeat the call until all nodes are done. Machines that only share a folder
+    /// are not listed: they erase the space when they sync.
     ///
-    /// Fails with [`ErrorKind::NotFound`] if the space has never held anything on this node, which
-    /// suggests a wrong name. Also fails if a process of an earlier version has the store open.
+    /// Fails with [`ErrorKind::NotFound`](crate::ErrorKind::NotFound) if the space has never held
+    /// anything on this node, which suggests a wrong name.
     pub fn erase_space(
         &self,
         space: impl AsRef<str>,
@@ -130,8 +128,7 @@ impl Maintenance<'_> {
     /// Creates the space if it is missing. Returns `false` and changes nothing if it was dropped
     /// from this node: repeat the call on a node that has it. Also returns `false` if the log of
     /// its tombstones is damaged. The deletion then applies here, but may not leave this node
-    /// before its repair has ended. Nodes of earlier versions only keep their engines from citing
-    /// the episodes.
+    /// before its repair has ended.
     pub fn retract_episodes<E: AsRef<str>>(
         &self,
         space: impl AsRef<str>,
@@ -167,8 +164,7 @@ impl Maintenance<'_> {
     /// see [`Inspector::indexing_progress`](crate::Inspector::indexing_progress).
     ///
     /// The thread runs in the process that has the store open, and in this one after it takes over.
-    /// Closing the store cancels it. Fails with [`ErrorKind::Locked`] if an older version has the
-    /// store open.
+    /// Closing the store cancels it.
     ///
     /// ```
     /// # let store = consilience::Store::in_memory()?;
@@ -238,26 +234,5 @@ impl Maintenance<'_> {
     pub(crate) fn separate_from(&self, copied: Option<u64>) -> Result<Option<PeerId>> {
         let id: String = self.store.call(&Call::separate(copied))?;
         (!id.is_empty()).then(|| id.parse()).transpose()
-    }
-
-    /// Expires deleted text on behalf of the process that has the store open, because older
-    /// versions may not expire it during log compaction.
-    fn expire_in_earlier_version(&self) -> Result<()> {
-        if self.store.supports(Capability::Expiry) != Ok(false) {
-            return Ok(());
-        }
-        for name in self.store.spaces()? {
-            match self
-                .store
-                .existing_space(name)?
-                .trash()
-                .expire_in_earlier_version()
-            {
-                // Compaction reports damage itself.
-                Err(error) if error.kind() != ErrorKind::Damaged => return Err(error),
-                _ => {}
-            }
-        }
-        Ok(())
     }
 }

@@ -258,9 +258,9 @@ impl QueryBuilder<'_> {
         selection: &PatternSelection,
     ) -> Result<Vec<SearchHit>> {
         self.space.call(|space| match ranking {
-            Ranking::Text(text) => Call::search_where(space, text.into(), count, selection.clone()),
+            Ranking::Text(text) => Call::search(space, text.into(), count, selection.clone()),
             Ranking::Vector(vector) => {
-                Call::similar_where(space, vector.to_vec(), count, selection.clone())
+                Call::similar(space, vector.to_vec(), count, selection.clone())
             }
         })
     }

@@ -167,9 +167,7 @@ impl Space {
     ) -> Result<()> {
         let pattern = PatternId::new(pattern.as_ref())?;
         let episodes = parse_ids(episodes)?;
-        let now = milliseconds(environment::now());
-        self.call(|space| Call::add(space, pattern, episodes, now))
-            .map(drop)
+        self.change(Change::CiteAgain(pattern, episodes)).map(drop)
     }
 
     /// Like [`Space::cite`], but writes nothing for the episodes that are cited manually already.

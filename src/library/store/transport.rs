@@ -12,6 +12,7 @@ use consilience_crdt::model::{self, Digest, Event, Key, ReplicaId, SpaceName};
 use consilience_crdt::replica::{BatchOutcome, Memory, Outcome, Replica, Storage, VersionRow};
 use crdts::{CmRDT, CvRDT};
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 
 use super::observation::Observation;
 use super::space::Space;
@@ -100,10 +101,7 @@ impl Space {
         self.store.check_mode()?;
 
         // A pull reveals a fork only if `peer` has at least as many events of the actor.
-        match self.compare(&peer.compare(&[])?) {
-            Err(error) if !error.is_unsupported() => return Err(error),
-            _ => {}
-        }
+        self.compare(&peer.compare(&[])?)?;
 
         let deadline = Instant::now() + LOAD_TIMEOUT;
         loop {
@@ -141,7 +139,7 @@ impl Space {
 
     /// Like [`Replication::apply`], but reports which events are missing.
     pub(crate) fn apply_available(&self, events: &[u8]) -> Result<BatchOutcome> {
-        self.call(|space| Call::take(space, events.to_vec().into()))
+        self.call(|space| Call::apply(space, events.to_vec().into()))
     }
 }
 
@@ -164,7 +162,7 @@ impl Replication<'_> {
         let events: Option<_> = self
             .space
             .call(|space| Call::events_since(space, versions.0.clone()))?;
-        events.ok_or_else(|| {
+        events.map(ByteBuf::into_vec).ok_or_else(|| {
             let message =
                 "log compaction has dropped some of the requested changes; exchange a dump instead";
             Error::new(ErrorKind::NotFound, message)
@@ -176,10 +174,7 @@ impl Replication<'_> {
     ///
     /// Fails with [`ErrorKind::NotFound`] if earlier changes are missing.
     pub fn apply(&self, events: &[u8]) -> Result<()> {
-        if self
-            .space
-            .call(|space| Call::apply(space, events.to_vec().into()))?
-        {
+        if self.space.apply_available(events)? == BatchOutcome::All {
             return Ok(());
         }
         let message = "earlier changes are missing; request the changes since this replica's \

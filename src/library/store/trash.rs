@@ -7,10 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
-use consilience_crdt::model::codec::{encode, event_hash};
 use consilience_crdt::model::{
-    Actor, Change, Dot, EPISODES_MAX, Entries, Entry, EpisodeId, Event, Hash4, Key, Label, Pattern,
-    PatternId, Planned, Removed, Stamp, Text, drop_excess_episodes, system_time,
+    Actor, Change, Dot, EPISODES_MAX, Entries, EpisodeId, Label, Pattern, PatternId, Planned,
+    Stamp, Text, drop_excess_episodes, system_time,
 };
 use consilience_crdt::replica::State;
 use itertools::Itertools;
@@ -18,11 +17,11 @@ use itertools::Itertools;
 use super::observation::Observation;
 use super::space::{Space, parse_ids, timestamped};
 use crate::platform::environment;
-use crate::process::{Call, Capability};
+use crate::process::Call;
 use crate::tombstone::{
-    Tombstone, TombstoneIndex, expire, has_lost_text, keeps_content, real_embedding, real_label,
+    Tombstone, TombstoneIndex, has_lost_text, keeps_content, real_embedding, real_label,
 };
-use crate::writer::{Error, ErrorKind, Result, milliseconds, random};
+use crate::writer::{Error, ErrorKind, Result, milliseconds};
 
 /// The most episodes that a pattern in the trash can have. The rest of the limit is reserved for
 /// the tombstone's marker episodes: a few for the removal, and one for each of up to 100 similar
@@ -103,19 +102,16 @@ impl Space {
 
 impl Trash<'_> {
     /// Creates the trash unless it exists, so that later removals are [tracked](Self::was_removed).
-    /// [`put`](Self::put) does this too, and fails in the same way under an older version.
+    /// [`put`](Self::put) does this too.
     pub fn create(&self) -> Result<()> {
-        let store = &self.space.store;
-        store.access().require(Capability::Trash)?;
         self.space.tombstone_space().call(Call::create_space)
     }
 
     /// Removes patterns so that [`restore`](Self::restore) can undo it, and returns how many of
     /// them existed. `by` identifies who removed them, in up to 200 bytes.
     ///
-    /// Fails with [`ErrorKind::Invalid`] if a pattern has too many episodes to keep (more than
-    /// about 65,400), or with [`ErrorKind::Locked`] if the process that has the store open runs an
-    /// older version without trash support. In both cases, nothing is removed.
+    /// Fails with [`ErrorKind::Invalid`], and removes nothing, if a pattern has too many episodes
+    /// to keep (more than about 65,400).
     pub fn put<P: AsRef<str>>(
         &self,
         patterns: impl IntoIterator<Item = P>,
@@ -134,11 +130,8 @@ impl Trash<'_> {
     /// applies to.
     ///
     /// The tombstones keep the embeddings, but not the texts. They last until
-    /// [`restore`](Self::restore), a manual write with the same meaning, or [`Space::erase`]. On
-    /// nodes of earlier versions, this is an ordinary removal. A pattern that is already in the
-    /// trash keeps its text for the rest of its 90 days.
-    ///
-    /// Fails with [`ErrorKind::Locked`] if a process of an earlier version has the store open.
+    /// [`restore`](Self::restore), a manual write with the same meaning, or [`Space::erase`]. A
+    /// pattern that is already in the trash keeps its text for the rest of its 90 days.
     pub fn remove_forever<P: AsRef<str>>(
         &self,
         patterns: impl IntoIterator<Item = P>,
@@ -267,55 +260,6 @@ impl Trash<'_> {
             recorded.extend(episodes.filter(|episode| erased.contains(episode)).cloned());
         }
         Ok(recorded)
-    }
-
-    /// Deletes expired text through a process of an earlier version, which may not do so itself.
-    /// No change that such a process knows removes only a text, so it receives finished events.
-    pub(super) fn expire_in_earlier_version(&self) -> Result<()> {
-        let Some(tombstones) = self.space.replication().tombstones()? else {
-            return Ok(());
-        };
-
-        let now = milliseconds(environment::now());
-        let mut dot = Dot {
-            actor: Actor::new(random()?),
-            counter: 0,
-        };
-        let mut previous = Hash4::default();
-        let mut next = Some(Key::default());
-        while let Some(from) = next {
-            let states: Vec<State>;
-            (states, next) = tombstones.call(|space| Call::states(space, from))?;
-            let mut events = Vec::new();
-            for state in states {
-                let Some(Planned { removes, .. }) = expire(&state.entries, now) else {
-                    continue;
-                };
-                let dots = removes.keys().cloned().collect();
-                let hashes: Vec<Hash4> = tombstones.call(|space| Call::hashes(space, dots))?;
-                let with_hash = |((dot, parts), hash)| (dot, Removed { hash, parts });
-                dot.counter += 1;
-                let event = Event {
-                    dot: dot.clone(),
-                    previous,
-                    pattern: state.pattern,
-                    writes: Entry::default(),
-                    removes: removes.into_iter().zip(hashes).map(with_hash).collect(),
-                    contents: Vec::new(),
-                };
-                previous = event_hash(&event);
-                events.extend(encode(&event));
-            }
-
-            if !events.is_empty()
-                && let Err(error) = tombstones.replication().apply(&events)
-            {
-                // The space may be in the middle of a handoff, for example.
-                tracing::debug!(%error, "cannot delete expired text from tombstones");
-                break;
-            }
-        }
-        Ok(())
     }
 
     /// Returns `true` if a pattern was removed and has not been written again. Removals are only

@@ -63,14 +63,9 @@ pub fn write_body(
 ) -> Result<(Trailer, BTreeSet<ReplicaId>)> {
     // Rows with zero events mark forked actors. They are read first, so a fork detected during
     // this dump only appears in the next dump.
-    let rows = match space.compare(&[]) {
-        // A lock holder without this call does not detect forks.
-        Err(error) if error.is_unsupported() => Vec::new(),
-        rows => rows?,
-    };
-    let format: u32 = space.call(|_| Call::format())?;
+    let rows = space.compare(&[])?;
     let header = Header {
-        dump: if format < 3 { FORMATS[0] } else { FORMATS[1] },
+        dump: FORMATS[0],
         space: space.name().to_owned(),
     };
     write_line(output, &header)?;

@@ -45,8 +45,8 @@ use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// The supported versions of the dump format. Stores in disk format 3 or later are dumped as
-/// version 3, and all others as version 1.
+/// The numbers that the header of a dump may have. Both mean the same format, and the first is
+/// written.
 pub const FORMATS: [u32; 2] = [1, 3];
 /// The maximum number of events per actor. A store switches to a new actor long before reaching it.
 /// The limit bounds the memory used by event hashes, which take 4 bytes per event.

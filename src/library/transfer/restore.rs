@@ -238,23 +238,14 @@ impl<'a> Restorable<'a> {
         Ok((self.space.store.handle_of(name), id.to_string()))
     }
 
-    /// Whether the space has no events or is being recovered from this dump, and the process that
-    /// has the store open can do that.
+    /// Whether the space has no events or is being recovered from this dump.
     pub fn can_recover(&self) -> Result<bool> {
         let (recoveries, id) = self.recovery()?;
         let is_unfinished = match recoveries.get(id) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Damaged) => false,
             recovery => recovery?.is_some(),
         };
-        if !is_unfinished && !self.space.replication().versions()?.0.is_empty() {
-            return Ok(false);
-        }
-
-        let probe = |space| Call::reissue(space, Arc::default());
-        match self.space.call(probe) {
-            Err(error) if error.is_unsupported() => Ok(false),
-            result => result.map(|()| true),
-        }
+        Ok(is_unfinished || self.space.replication().versions()?.0.is_empty())
     }
 
     /// Fills an empty space. The writes of engines stay theirs.

@@ -79,8 +79,8 @@ pub enum ErrorReason {
     StoreInUse,
     /// The process that has the store open is suspended: see [`Error::suspended_process`].
     ProcessSuspended,
-    /// The process that has the store open runs an older version, which does not support the call.
-    /// Nothing was changed.
+    /// The process that has the store open runs another version than this one. The message names
+    /// the older process, which has to be restarted. Nothing was changed.
     ProcessTooOld,
     /// The process that has the store open did not respond in time. The call may still take effect.
     ProcessUnresponsive,

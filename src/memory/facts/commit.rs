@@ -10,17 +10,17 @@ use std::slice;
 use std::time::{Duration, SystemTime};
 
 use consilience::{
-    EpisodeId, ErasedNode, ErrorKind, ErrorReason, Observation, Pattern, PatternId, Space, Store,
+    EpisodeId, ErasedNode, ErrorKind, Observation, Pattern, PatternId, Space, Store,
 };
 use itertools::Itertools;
 
-use crate::error::{Context, Result};
+use crate::error::Result;
 use crate::graph::deleter::Deleter;
 use crate::graph::import_episodes::checksums_to_keep;
 use crate::graph::pattern::{Kind, text};
 use crate::graph::pins::{check_pinnable, pin_id, revision};
 use crate::search::semantic::preserving_embeddings;
-use crate::support::store::{default_if, default_if_too_old};
+use crate::support::store::default_if;
 
 /// The writes of a batch, in the order in which they are made.
 #[derive(Default)]
@@ -98,10 +98,8 @@ impl Plan {
     pub fn commit(mut self, space: &Space, deleter: &str) -> Result<Committed> {
         // One item of a request can state the text that another one replaces.
         self.deleted.retain(|id, _| !self.writes.contains_key(id));
-        if !self.deleted.is_empty() {
-            require_trash(space)?;
-        } else if self.needs_tombstones {
-            default_if_too_old(space.trash().create())?;
+        if !self.deleted.is_empty() || self.needs_tombstones {
+            space.trash().create()?;
         }
         let mut committed = Committed {
             warnings: self.warnings,
@@ -256,7 +254,7 @@ fn erase_pins(space: &Space, personal: &Store, pins: &[String]) -> Result<()> {
 fn retire(space: &Space, ids: Vec<&String>) -> Result<()> {
     if !ids.is_empty() {
         step("retire");
-        default_if_too_old(space.trash().retire(ids))?;
+        space.trash().retire(ids)?;
     }
     Ok(())
 }
@@ -267,7 +265,7 @@ fn retract(space: &Space, retractions: &[Retraction]) -> Result<()> {
         return Ok(());
     }
     if retractions.iter().any(|each| each.restored.is_some()) {
-        require_trash(space)?;
+        space.trash().create()?;
     }
     for retraction in retractions {
         if let Some(fact) = space.get(&retraction.id)? {
@@ -316,16 +314,6 @@ fn retract(space: &Space, retractions: &[Retraction]) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Creates the trash. Fails if the process that has the store open is too old to have one.
-fn require_trash(space: &Space) -> Result<()> {
-    match space.trash().create() {
-        Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => {
-            Err(error).context("cannot delete with undo")
-        }
-        result => Ok(result?),
-    }
 }
 
 /// Traces the start of a write. The model test interrupts commits at these events.

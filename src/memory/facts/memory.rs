@@ -119,9 +119,6 @@ impl Memory {
     }
 
     /// Deletes patterns so that they can be restored, and returns how many existed.
-    ///
-    /// Fails without deleting anything if the process that has the store open runs an older version
-    /// without trash support.
     pub fn forget<P: AsRef<str>>(&self, ids: impl IntoIterator<Item = P>) -> Result<usize> {
         let ids: Vec<P> = ids.into_iter().collect();
         Ok(self

@@ -16,7 +16,6 @@ use crate::graph::matcher::{
 };
 use crate::graph::pattern::{Kind, entity_name, is_memory, searchable_text, text};
 use crate::graph::view::GraphView;
-use crate::support::store::default_if_too_old;
 use crate::support::text::preview;
 
 /// Words that say too little to identify a fact, even if only one fact contains them.
@@ -126,7 +125,7 @@ impl Memory {
     /// The trash does not list such a version, and it is only erased with its fact.
     fn hiding(&self, phrase: &Phrase) -> Result<BTreeSet<PatternId>> {
         let mut ids = BTreeSet::new();
-        let Some(tombstones) = default_if_too_old(self.space().replication().tombstones())? else {
+        let Some(tombstones) = self.space().replication().tombstones()? else {
             return Ok(ids);
         };
         let view = self.view()?;
@@ -152,17 +151,16 @@ impl Memory {
 
     fn logged_texts(&self, phrase: &Phrase) -> Result<BTreeSet<String>> {
         let mut texts = BTreeSet::new();
-        default_if_too_old(self.space().inspect().for_each_logged_text(|text| {
+        self.space().inspect().for_each_logged_text(|text| {
             if occurs_in_value(phrase, text) {
                 texts.insert(text.to_owned());
             }
-        }))?;
+        })?;
         Ok(texts)
     }
 
-    /// The process that has the store open may run an older version without a trash.
     fn deleted(&self) -> Result<Vec<Forgotten>> {
-        Ok(default_if_too_old(self.space().trash().list())?)
+        Ok(self.space().trash().list()?)
     }
 
     /// Selects every fact that is about `name` or mentions it as whole words.

@@ -1,14 +1,11 @@
-//! The well-known names in a store, and reads from a store that may be offline, or open in a
-//! process of an older version.
+//! The well-known names in a store, and reads from a store that may be offline.
 
 use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
 use consilience::Decision;
-use consilience::{
-    Error, ErrorKind, ErrorReason, Membership, PastChange, PeerState, Space, SpaceName, Store,
-};
+use consilience::{Error, ErrorKind, Membership, PeerState, SpaceName, Store};
 use serde::Deserialize;
 
 /// The space that holds the facts unless another one is named.
@@ -31,7 +28,7 @@ pub struct SavedPeer {
     pub name: String,
     /// When data last arrived from the peer. A running node may know a later time.
     pub last_contact: Option<SystemTime>,
-    /// The id under which the peer writes. Older versions do not report it.
+    /// The id under which the peer writes. `None` until the peer has reported it.
     pub replica: Option<u64>,
     /// Whether the peer has been admitted or revoked.
     pub decision: Option<Decision>,
@@ -72,16 +69,8 @@ pub fn default_if<T: Default>(kind: ErrorKind, result: Result<T, Error>) -> Resu
     })
 }
 
-/// Returns the default value if the process that has the store open is too old for the call.
-pub fn default_if_too_old<T: Default>(result: Result<T, Error>) -> Result<T, Error> {
-    match result {
-        Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => Ok(T::default()),
-        result => result,
-    }
-}
-
-/// Returns the default value if the network cannot answer: the store is not connected, its network
-/// thread is overloaded or has crashed, or the process that has it open is too old for the call.
+/// Returns the default value if the network cannot answer: the store is not connected, or its
+/// network thread is overloaded or has crashed.
 pub fn default_if_offline<T: Default>(result: Result<T, Error>) -> Result<T, Error> {
     let kinds = [
         ErrorKind::NotConnected,
@@ -90,9 +79,7 @@ pub fn default_if_offline<T: Default>(result: Result<T, Error>) -> Result<T, Err
     ];
     kinds
         .into_iter()
-        .fold(default_if_too_old(result), |result, kind| {
-            default_if(kind, result)
-        })
+        .fold(result, |result, kind| default_if(kind, result))
 }
 
 /// The names of the spaces that are replicated.
@@ -102,20 +89,9 @@ pub fn shared_spaces(store: &Store) -> Result<Vec<SpaceName>, Error> {
     Ok(shared)
 }
 
-/// Returns the changes of a pattern, oldest first. If an older version has the store open, only the
-/// changes still in the log are available.
-pub fn all_changes(space: &Space, id: &str) -> Result<Vec<PastChange>, Error> {
-    match space.inspect().history(id) {
-        Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => {
-            space.inspect().logged_history(id)
-        }
-        changes => changes,
-    }
-}
-
 /// Describes the erasure requests that a store passes on when it joins a cluster, if it has any.
 pub fn describe_erasures(store: &Store) -> Result<Option<&'static str>, Error> {
-    let erasures = default_if(ErrorKind::ReadOnly, default_if_too_old(store.erasures()))?;
+    let erasures = default_if(ErrorKind::ReadOnly, store.erasures())?;
     let description = "your recent erasures, which can drop the history on other machines";
     Ok((!erasures.is_empty()).then_some(description))
 }

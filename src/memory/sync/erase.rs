@@ -12,7 +12,6 @@ use crate::facts::import::transfer::ImportLedger;
 use crate::facts::{Memory, erase_other_patterns};
 use crate::graph::group::fact_key;
 use crate::graph::pattern::{Kind, entity_name};
-use crate::support::store::default_if_too_old;
 use crate::sync::remotes::Remotes;
 use crate::sync::sharing::Membership;
 
@@ -164,7 +163,7 @@ impl Memory {
     ) -> Result<BTreeSet<String>> {
         let mut restated = BTreeSet::new();
         for id in ids {
-            if let Some(deletion) = default_if_too_old(self.space().trash().get(id))?
+            if let Some(deletion) = self.space().trash().get(id)?
                 && let Some((entity, text)) = fact_key(&deletion.pattern)
                 && let Some(live) = self.get_by_text(entity, text)?
             {
@@ -225,7 +224,7 @@ impl Memory {
     fn conflicts_with(&self, ids: &[String]) -> Result<Vec<PatternId>> {
         let ids: BTreeSet<&str> = ids.iter().map(String::as_str).collect();
         let live = self.space().snapshot()?;
-        let deleted = default_if_too_old(self.space().trash().list())?;
+        let deleted = self.space().trash().list()?;
         let deleted = deleted.iter().map(|deletion| &deletion.pattern);
         let all = live.values().map(AsRef::as_ref).chain(deleted);
         let (erased, mut others): (Vec<_>, Vec<_>) =

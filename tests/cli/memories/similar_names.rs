@@ -329,18 +329,17 @@ fn changing_more_than_the_given_words_needs_confirmation_in_a_terminal() {
 }
 
 #[test]
-fn nothing_is_deleted_if_an_older_process_cannot_undo_it() {
+fn nothing_is_deleted_if_the_move_to_the_trash_fails() {
     let Fixture {
         client,
         store,
         _directory: directory,
     } = Fixture::new(&[("Ben", "likes tea"), ("Ben", "likes coffee")]);
     client.close();
-    let older = open_and_refuse(&store, "Forget|Format", "Locked");
-    let before = ok(&store, &["root"]);
+    let holder = open_and_refuse(&store, "Forget", "Locked");
 
     let error = fails(&store, 11, &["remove", "--about", "Ben", "--yes"]);
-    assert!(error.contains("cannot delete with undo"), "{error}");
+    assert!(error.contains("refused"), "{error}");
 
     let mut client = Client::start(consilience(&store).arg("mcp"));
     let deletion = json!({ "entityName": "Ben", "observations": ["likes tea"] });
@@ -354,8 +353,10 @@ fn nothing_is_deleted_if_an_older_process_cannot_undo_it() {
         let answer = client.call(tool, &arguments);
         assert_eq!(answer["isError"], true, "{tool}: {answer}");
     }
-    assert_eq!(ok(&store, &["root"]), before);
-    drop((client, older, directory));
+    for word in ["tea", "coffee"] {
+        assert!(ok(&store, &["search", word]).contains(&format!("likes {word}")));
+    }
+    drop((client, holder, directory));
 }
 
 /// Distinct names that a loose matcher confuses, each with another spelling of the same name.

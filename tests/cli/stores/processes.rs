@@ -228,7 +228,7 @@ fn signals_shut_down_the_mcp_server_cleanly() {
 /// One process closes the store while an assistant is starting. A second process answers the
 /// assistant once, and then exits too.
 #[test]
-fn a_closed_connection_does_not_prove_an_older_version() {
+fn a_closed_connection_does_not_prove_another_version() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");
     let open = Store::open(&store).unwrap();
@@ -280,8 +280,8 @@ pub fn open_and_refuse(store: &Path, name: &'static str, kind: &'static str) -> 
 }
 
 /// Opens a store whose control socket answers calls of the given name with `response`, or closes
-/// the connection if that is `None`. Several names are separated by `|`.
-pub fn open_and_intercept(store: &Path, name: &'static str, response: Option<Vec<u8>>) -> Store {
+/// the connection if that is `None`.
+fn open_and_intercept(store: &Path, name: &'static str, response: Option<Vec<u8>>) -> Store {
     let open = Store::open(store).unwrap();
     let front = store.join("control.sock");
     let back = store.join("real.sock");
@@ -294,7 +294,7 @@ pub fn open_and_intercept(store: &Path, name: &'static str, response: Option<Vec
             spawn(move || {
                 while let Some(call) = message(&mut caller) {
                     let text = String::from_utf8_lossy(&call);
-                    let answer = if name.split('|').any(|name| text.contains(name)) {
+                    let answer = if text.contains(name) {
                         let Some(response) = &response else { return };
                         response.clone()
                     } else {
@@ -309,28 +309,106 @@ pub fn open_and_intercept(store: &Path, name: &'static str, response: Option<Vec
     open
 }
 
-/// An older process responds to an unknown call with `Locked`. Commands then fall back to working
-/// without that call.
 #[test]
-fn a_failed_call_does_not_prove_an_older_version() {
-    for (command, call) in [("history", "FullHistory"), ("similar", "Dimensions")] {
+fn a_failed_call_fails_the_command() {
+    for (command, call) in [("history", "History"), ("similar", "Dimensions")] {
         let folder = tempfile::tempdir().unwrap();
-        let [older, failing] = ["older", "failing"].map(|name| folder.path().join(name));
-        for store in [&older, &failing] {
-            ok(store, &["observe", "tea", "ep-1", "--embedding", "1,2"]);
-            ok(store, &["observe", "coffee", "ep-2", "--embedding", "2,1"]);
-        }
-        let _older = open_and_refuse(&older, call, "Locked");
-        assert_ne!(ok(&older, &[command, "tea"]), "");
-        let _failing = open_and_refuse(&failing, call, "Storage");
-        assert!(fails(&failing, 3, &[command, "tea"]).contains("refused"));
+        let store = folder.path().join("store");
+        ok(&store, &["observe", "tea", "ep-1", "--embedding", "1,2"]);
+        ok(&store, &["observe", "coffee", "ep-2", "--embedding", "2,1"]);
+        let _failing = open_and_refuse(&store, call, "Storage");
+        assert!(fails(&store, 3, &[command, "tea"]).contains("refused"));
     }
+}
+
+/// Opens a store whose control socket answers the handshake as a lock holder with version 6 does.
+fn open_as_older_version(store: &Path) -> Store {
+    let response = b"\x06\0\0\0\x81\xa2Ok\x91\x06";
+    open_and_intercept(store, "Version", Some(response.into()))
+}
+
+#[test]
+fn a_lock_holder_of_another_version_is_refused_at_once_and_named() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    let _older = open_as_older_version(&store);
+
+    let holder = format!("process {} has the store", std::process::id());
+    for command in [
+        &["ls"][..],
+        &["cite", "tea", "ep-1"],
+        &["watch"],
+        &["wait"],
+        &SERVE,
+    ] {
+        // The shortest wait for a locked store is 5 s.
+        let start = Instant::now();
+        let error = fails(&store, 11, command);
+        assert!(start.elapsed() < Duration::from_secs(5), "{command:?}");
+        assert!(error.contains(&holder), "{command:?}: {error}");
+        assert!(
+            error.contains("restart that process"),
+            "{command:?}: {error}"
+        );
+    }
+}
+
+#[test]
+fn a_lock_holder_of_another_version_does_not_block_a_prompt() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    ok(&store, &["remember", "Likes tea."]);
+    let _older = open_as_older_version(&store);
+
+    for command in [
+        &["recall"][..],
+        &["recall", "--format", "json"],
+        &["--memory", "team", "recall"],
+    ] {
+        // Assistants give a hook 5 s.
+        let start = Instant::now();
+        assert_eq!(ok(&store, command), "");
+        assert!(start.elapsed() < Duration::from_secs(5), "{command:?}");
+    }
+}
+
+#[test]
+fn an_assistant_names_a_lock_holder_of_another_version_and_recovers_when_it_exits() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    let older = open_as_older_version(&store);
+
+    let mut client = Client::start(consilience(&store).arg("mcp"));
+    let answer = remember(&mut client, "a");
+    assert!(
+        answer.to_string().contains("restart that process"),
+        "{answer}"
+    );
+
+    drop(older);
+    fs::remove_file(store.join("control.sock")).unwrap();
+    let answer = remember(&mut client, "a");
+    assert!(answer["isError"].is_null(), "{answer}");
+}
+
+#[test]
+fn a_lost_connection_does_not_turn_a_move_to_the_trash_into_a_permanent_removal() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    ok(&store, &["cite", "tea", "ep-1"]);
+    let _open = open_and_intercept(&store, "Forget", None);
+
+    let attached = Store::options().attached().open(&store).unwrap();
+    let space = attached.space("default").unwrap();
+    let error = space.trash().put(["tea"], "test").unwrap_err();
+    assert_eq!(error.reason(), Some(ErrorReason::ProcessDisconnected));
+    assert!(space.get("tea").unwrap().is_some());
 }
 
 #[test]
 fn a_lost_connection_does_not_skip_the_index_check() {
     let folder = tempfile::tempdir().unwrap();
-    let _open = open_and_intercept(folder.path(), "CheckIndex", None);
+    let _open = open_and_intercept(folder.path(), "Verify", None);
     let error = Store::options()
         .attached()
         .open(folder.path())

@@ -102,7 +102,7 @@ fn spaces_to_sync(store: &Store, options: &Open, cli: &Cli) -> Result<Option<Vec
     if matches!(store.cluster().saved_spaces(), Ok(saved) if saved.limits.spaces.is_some()) {
         return Ok(None);
     }
-    // An earlier version saves no limits.
+    // A program that connects with `Config::spaces` saves no limits.
     let running = Filter::of_running_node(store).ok().flatten();
     Ok(running.and_then(|filter| filter.to_config()))
 }

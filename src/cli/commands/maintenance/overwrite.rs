@@ -4,8 +4,7 @@
 //! that the user has seen. Such a write cannot delete a value that the dump does not have.
 
 use consilience::{
-    Dumps, ErrorReason, Field, FieldValue, Observation, Pattern, PatternId, Space, Text,
-    WrittenValue,
+    Dumps, Field, FieldValue, Observation, Pattern, PatternId, Space, Text, WrittenValue,
 };
 use consilience_memory::inspect::{Writers, distinct_values};
 use itertools::Itertools;
@@ -195,13 +194,7 @@ impl Differences {
                 overwritten += observations.len();
                 space.observe_all(observations)?;
                 for (id, texts) in conflicts {
-                    match space.set_texts(id, texts) {
-                        Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => {
-                            say!("warning: only the first text of a conflict is restored: {error}");
-                            break;
-                        }
-                        result => result?,
-                    }
+                    space.set_texts(id, texts)?;
                 }
             }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 
-use consilience::{ErrorReason, Metadata, Observation, Space, Store};
+use consilience::{Metadata, Observation, Space, Store};
 use consilience_memory::support::text::preview;
 use consilience_memory::{Content, Kind, Memory, secret_warning};
 
@@ -275,27 +275,16 @@ fn includes_stored_fact(space: &Space, ids: &[String]) -> bool {
 
 /// Moves entities, facts and relations to the trash, and removes other patterns without undo.
 fn remove_named(memory: &Memory, ids: &[String], cli: &Cli) -> Result<()> {
-    let (facts, mut others): (Vec<_>, Vec<_>) =
-        ids.iter().partition(|id| Kind::of_id(id).is_some());
+    let (facts, others): (Vec<_>, Vec<_>) = ids.iter().partition(|id| Kind::of_id(id).is_some());
     if let Some(first) = facts.first() {
-        match memory.forget(&facts) {
-            Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => {
-                say!("an older version has the store open, so this removal cannot be undone");
-                others.extend(facts);
-            }
-            result => {
-                let id = if facts.len() == 1 {
-                    first.as_str()
-                } else {
-                    "ID"
-                };
-                let undo = cli.hint_for_space(&format!("removed {id} --bring-back"));
-                say!(
-                    "removed {}. To undo this within 90 days, run `{undo}`",
-                    result?
-                );
-            }
-        }
+        let removed = memory.forget(&facts)?;
+        let id = if facts.len() == 1 {
+            first.as_str()
+        } else {
+            "ID"
+        };
+        let undo = cli.hint_for_space(&format!("removed {id} --bring-back"));
+        say!("removed {removed}. To undo this within 90 days, run `{undo}`");
     }
     memory.space().remove_all(others)?;
     Ok(())

@@ -8,7 +8,7 @@ use consilience::{
 };
 use consilience_memory::Kind;
 use consilience_memory::inspect::Writers;
-use consilience_memory::support::store::{all_changes, default_if};
+use consilience_memory::support::store::default_if;
 use consilience_memory::support::text::{preview, shorten};
 use consilience_memory::support::time;
 use itertools::Itertools;
@@ -59,12 +59,12 @@ pub fn history(options: &History, cli: &Cli) -> Result<()> {
 }
 
 fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &Cli) -> Result<()> {
-    let mut changes = all_changes(space, id)?;
+    let mut changes = space.inspect().history(id)?;
     let mut resolved = id.to_owned();
     if changes.is_empty() {
         // Removed patterns also have a history, so resolve the id only if the literal one has none.
         resolved = options.exact.find(space, id)?;
-        changes = all_changes(space, &resolved)?;
+        changes = space.inspect().history(&resolved)?;
     }
 
     let writers = Writers::read(store)?;

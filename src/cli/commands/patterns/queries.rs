@@ -14,7 +14,7 @@ use consilience_memory::home::RunOptions;
 use consilience_memory::inspect::{RankedBelief, Writers, ranked_beliefs, value_json};
 use consilience_memory::semantic::ModelDirectory;
 use consilience_memory::support::files::display_name;
-use consilience_memory::support::store::{default_if_too_old, shared_spaces};
+use consilience_memory::support::store::shared_spaces;
 use consilience_memory::support::time;
 use consilience_memory::{
     Kind, Memory, Reader, SearchResult, Searcher, Source, entity_name, fact_date,
@@ -245,8 +245,7 @@ pub fn similar(options: &Similar, cli: &Cli) -> Result<()> {
     });
     cli.rows("pattern similarity label episode_count=episodes", rows)?;
 
-    // This call is not supported if an older version has the store open.
-    let mut other_dimensions = default_if_too_old(space.inspect().dimensions())?;
+    let mut other_dimensions = space.inspect().dimensions()?;
     other_dimensions.remove(&dimensions);
     if !other_dimensions.is_empty() {
         let count: usize = other_dimensions.values().sum();

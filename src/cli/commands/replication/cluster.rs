@@ -119,7 +119,7 @@ fn refuse_other_spaces(
     };
     let mut others = match running {
         Filter::Only(spaces) => spaces.iter().collect_vec(),
-        Filter::All | Filter::Unknown => scope.shared.iter().map(|shared| &shared.name).collect(),
+        Filter::All => scope.shared.iter().map(|shared| &shared.name).collect(),
     };
     others.retain(|other| !spaces.contains(other) && !other.is_local());
     if others.is_empty() {
@@ -131,13 +131,10 @@ fn refuse_other_spaces(
         [space] => format!(", not only the space \"{space}\""),
         spaces => format!(", not only the spaces {}", list_spaces(spaces)),
     };
-    let node = match running {
-        Filter::Unknown => "the running node, which is too old to report its spaces, may replicate",
-        Filter::All | Filter::Only(_) => "the running node replicates",
-    };
     let message = format!(
-        "a ticket covers the whole store{problem}, and {node} other spaces: {}. To share less, use \
-         a separate store, run `{}`, or restart the node with `{}`. To share everything, omit --{}",
+        "a ticket covers the whole store{problem}, and the running node replicates other spaces: \
+         {}. To share less, use a separate store, run `{}`, or restart the node with `{}`. To \
+         share everything, omit --{}",
         list_spaces(&others),
         cli.hint("placement pause SPACE"),
         cli.hint(&(selection.serve_arguments(cli) + keep_limits(store))),
@@ -216,7 +213,7 @@ pub fn wait(timeout: u64, cli: &Cli) -> Result<()> {
 
 /// Names the spaces that a barrier could not sync, because all of their other replicas are down.
 fn warn_about_unreachable_replicas(store: &Store) {
-    // A node of an older version does not know where spaces are placed.
+    // The barrier has succeeded, even if the node has stopped since.
     let placements = store.cluster().placement().unwrap_or_default();
     let spaces = placements
         .iter()

@@ -98,13 +98,9 @@ pub fn confirm_and_join(options: Join, cli: &Cli) -> Result<()> {
     let mut settings = JoinOptions::default();
     settings.replace = options.replace;
     if let Filter::Only(spaces) = &requested {
-        let is_saved = store.cluster().can_choose_spaces()?;
-        if is_saved {
-            settings.spaces = Some(spaces.clone());
-            policy = policy.choosing(spaces.clone());
-        }
-        let follows_choice = is_saved && matches!(running, Filter::All);
-        if follows_choice {
+        settings.spaces = Some(spaces.clone());
+        policy = policy.choosing(spaces.clone());
+        if matches!(running, Filter::All) {
             policy = policy.ignoring_node();
         } else if !running.is_within(&requested) {
             let reason = "the running node decides which spaces it replicates";

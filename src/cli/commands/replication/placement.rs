@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use consilience::{
-    Config, Error, ErrorKind, ErrorReason, PlacementState, SavedSpaces, SpaceName, SpacePlacement,
-    SpaceStatus, Store, list_spaces,
+    Config, Error, ErrorKind, PlacementState, SavedSpaces, SpaceName, SpacePlacement, SpaceStatus,
+    Store, list_spaces,
 };
 use consilience_memory::sharing::{SharedMemory, describe_spaces};
 use consilience_memory::support::system::host_name;
@@ -402,11 +402,6 @@ impl<'a> Node<'a> {
 }
 
 fn explain_missing_node(error: Error, store: &Store, cli: &Cli) -> Failure {
-    if error.reason() == Some(ErrorReason::ProcessTooOld) {
-        let message = "the process that has the store open is too old for `placement`: restart it \
-                       with this version";
-        return Failure::new(Code::Locked, message);
-    }
     if error.kind() != ErrorKind::NotConnected {
         return error.into();
     }

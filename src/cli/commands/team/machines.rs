@@ -38,7 +38,7 @@ pub fn explain_if_not_served(memory: &SharedMemory, home: &Home, cli: &Cli) {
     if home.store().is_attached() {
         say!(
             "the running process does not sync \"{name}\" yet. An assistant without --memory \
-             does so within seconds, but an older version needs a restart"
+             does so within seconds"
         );
     } else {
         let serve = cli.hint_for_store(&serve_again(home.store()));

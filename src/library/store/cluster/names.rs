@@ -44,10 +44,7 @@ impl Cluster<'_> {
     /// Returns [`Status::replica`](crate::Status::replica) without reading any space.
     #[doc(hidden)]
     pub fn replica_id(&self) -> Result<String> {
-        match self.store.incarnations() {
-            Err(error) if error.is_unsupported() => Ok(self.store.status_without_roots()?.replica),
-            incarnations => Ok(incarnations?.replica.to_string()),
-        }
+        Ok(self.store.incarnations()?.replica.to_string())
     }
 
     /// Returns the names that nodes have recorded. The store need not be connected.

@@ -6,7 +6,7 @@ use consilience_crdt::model::SpaceName;
 
 use crate::spaces::{Channel, SortedNames, SortedSpaces, Withheld};
 use crate::store::handle::Store;
-use crate::writer::{Error, ErrorReason, Result};
+use crate::writer::{ErrorReason, Result};
 
 /// Combines the saved settings of a store, its running node and its drops. Returned by
 /// [`Cluster::space_policy`](crate::Cluster::space_policy).
@@ -35,10 +35,6 @@ pub enum NodeSpaces {
     /// No node is running, or it follows the saved settings.
     Saved,
     Only(SortedNames),
-    /// A node of an earlier version, which ignores the saved settings. `None` for all spaces.
-    Older(Option<SortedNames>),
-    /// The node is too old to report its spaces, as this error says.
-    Unknown(Error),
 }
 
 impl SpacePolicy {
@@ -57,16 +53,13 @@ impl SpacePolicy {
         if space.is_local() {
             return Some(Withheld::Local);
         }
-        match (channel, &self.node) {
-            (Channel::Exchange, _) => {
+        match channel {
+            Channel::Exchange => {
                 let requested = self.requested.clone();
                 let requested = requested.map(|space| SortedNames::new(vec![space]));
                 self.saved.excludes(space, channel, requested.as_ref())
             }
-            (Channel::Remote, _) if self.requested.as_ref() == Some(space) => None,
-            (Channel::Peers, NodeSpaces::Older(_) | NodeSpaces::Unknown(_)) => {
-                SortedSpaces::default().excludes(space, channel, self.running())
-            }
+            Channel::Remote if self.requested.as_ref() == Some(space) => None,
             _ => self.saved.excludes(space, channel, self.running()),
         }
     }
@@ -82,20 +75,14 @@ impl SpacePolicy {
         self.saved == other.saved && self.node == other.node && self.requested == other.requested
     }
 
-    /// Fails if the running node may have limits that this policy does not know. Prompts then name
-    /// too much, and remotes must not be synced.
     pub(crate) fn check_known(&self) -> Result<()> {
-        match &self.node {
-            NodeSpaces::Unknown(error) => Err(error.clone()),
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     fn running(&self) -> Option<&SortedNames> {
         match &self.node {
-            NodeSpaces::Saved | NodeSpaces::Unknown(_) => None,
+            NodeSpaces::Saved => None,
             NodeSpaces::Only(spaces) => Some(spaces),
-            NodeSpaces::Older(spaces) => spaces.as_ref(),
         }
     }
 

@@ -60,7 +60,7 @@ fn is_member_list(space: &SpaceName) -> bool {
 
 #[doc(hidden)]
 impl Maintenance<'_> {
-    /// Returns what the store has lost. Fails if a process of an earlier version has it open.
+    /// Returns what the store has lost.
     pub fn losses(&self) -> Result<Losses> {
         let spaces = self.store.call(&Call::losses())?;
         let heard = match self.store.access().folder() {

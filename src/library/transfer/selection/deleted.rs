@@ -37,10 +37,7 @@ impl Dumps<'_> {
         if let Some(requests) = self.requests.get() {
             return Ok(requests);
         }
-        let requests = match self.store.erasures() {
-            Err(error) if error.is_unsupported() => Vec::new(),
-            requests => requests?,
-        };
+        let requests = self.store.erasures()?;
         Ok(self.requests.get_or_init(|| requests))
     }
 

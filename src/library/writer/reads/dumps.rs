@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use consilience_crdt::model::{Content, Digest, Key, PatternId, SpaceName, Versions};
+use consilience_crdt::model::{Content, Digest, Key, SpaceName, Versions};
 use consilience_crdt::replica::{self, Position, State, Storage};
 use itertools::{EitherOrBoth, Itertools};
 use serde::{Deserialize, Serialize};
@@ -24,8 +24,8 @@ const CHANGED_PAGES_MAX: usize = 128;
 pub struct DumpStart {
     /// The end of the log.
     pub position: Position,
-    /// See [`Writer::generation`]. A process of an earlier version does not report it.
-    pub generation: Option<u32>,
+    /// See [`Writer::generation`].
+    pub generation: u32,
 }
 
 /// The differences between a space and the patterns in a dump, at one instant.
@@ -37,17 +37,6 @@ pub struct DumpChanges {
     pub removed: Vec<Key>,
     /// The version vector and the Merkle root, unless further patterns differ.
     pub end: Option<(Versions, Digest)>,
-}
-
-/// The result of [`Writer::changes_since`].
-#[derive(Serialize, Deserialize)]
-pub struct DumpEnd {
-    /// The version vector that the patterns reflect.
-    pub versions: Versions,
-    pub root: Digest,
-    pub patterns: u64,
-    /// The patterns that changed. Removed patterns have no state.
-    pub changed: Vec<(PatternId, Option<State>)>,
 }
 
 impl Writer {
@@ -69,7 +58,7 @@ impl Writer {
         let start = self.inspect_whole(space, |replica| {
             Ok(DumpStart {
                 position: replica.storage().log_end(),
-                generation: Some(replica.storage().generation()),
+                generation: replica.storage().generation(),
             })
         })?;
         self.check_no_gap()?;
@@ -87,7 +76,7 @@ impl Writer {
         self.inspect_whole(space, move |replica| {
             let storage = replica.storage();
             if !(storage.valid_from()..=storage.log_end()).contains(&start.position)
-                || matches!(start.generation, Some(then) if then != storage.generation())
+                || start.generation != storage.generation()
             {
                 return Err(replica::Error::Replaced);
             }
@@ -136,32 +125,5 @@ impl Writer {
             );
             Error::new(ErrorKind::Damaged, message)
         })
-    }
-
-    /// The form of [`Writer::dump_changes`] that processes of earlier versions call. Fails if the
-    /// log was compacted past `since`, or the space was dropped after it.
-    pub fn changes_since(&self, space: &SpaceName, since: Position) -> Result<DumpEnd> {
-        let snapshot = self.inspect_whole(space, move |replica| {
-            if since < replica.storage().log_start() || since < replica.storage().valid_from() {
-                return Ok(None);
-            }
-
-            let versions = replica.versions().clone();
-            let root = replica.root()?;
-            let patterns = replica.len() as u64;
-            let changed = replica.changed_since(since)?;
-            for state in changed.iter().filter_map(|(_, state)| state.as_ref()) {
-                state.check_all_contents()?;
-            }
-            Ok(Some(DumpEnd {
-                versions,
-                root,
-                patterns,
-                changed,
-            }))
-        })?;
-
-        let message = "the store changed too much during the dump: try again";
-        snapshot.ok_or_else(|| Error::new(ErrorKind::Busy, message))
     }
 }

@@ -25,7 +25,7 @@ use crate::graph::pattern::{
 use crate::graph::pins::Pins;
 use crate::interfaces::inspect::Writers;
 use crate::interfaces::reader::{Reader, Shared, Source};
-use crate::support::store::{DEFAULT_SPACE, all_changes};
+use crate::support::store::DEFAULT_SPACE;
 
 /// Maximum number of deleted facts in a response.
 const MAX_DELETED: usize = 200;
@@ -135,7 +135,7 @@ impl Memories {
 
     /// The changes of a fact, latest first.
     fn history(&self, scope: &Scope, space: &Space, id: &str) -> Result<Value> {
-        let changes = all_changes(space, id)?;
+        let changes = space.inspect().history(id)?;
         let writers = Writers::read(&scope.store)?.with_default_name(&self.node);
 
         // Most facts have only ever had one text. The page already shows it, so omit it here.

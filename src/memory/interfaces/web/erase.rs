@@ -19,7 +19,7 @@ use super::topic::ids_to_erase;
 use crate::error::{Result, ensure};
 use crate::facts::Memory;
 use crate::graph::pattern::{label, statement};
-use crate::support::store::{default_if_offline, default_if_too_old};
+use crate::support::store::default_if_offline;
 use crate::support::text::shorten;
 use crate::sync::erase::Erased;
 
@@ -152,7 +152,7 @@ impl Memories {
 
 /// Returns the facts in the trash, by id.
 fn deleted_memories(space: &Space) -> Result<BTreeMap<String, Pattern>> {
-    let deletions = default_if_too_old(space.trash().list())?.into_iter();
+    let deletions = space.trash().list()?.into_iter();
     Ok(deletions
         .map(|deletion| (deletion.pattern.id.to_string(), deletion.pattern))
         .collect())

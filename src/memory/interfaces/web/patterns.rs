@@ -12,7 +12,7 @@ use crate::graph::pattern::Kind;
 use crate::interfaces::inspect::{
     RankedBelief, Writers, distinct_values, ranked_beliefs, value_json,
 };
-use crate::support::store::{all_changes, shared_spaces};
+use crate::support::store::shared_spaces;
 
 /// The beliefs, patterns or changes in one page.
 const PAGE_ROWS: usize = 25;
@@ -232,7 +232,7 @@ fn confidence(pattern: &Pattern, writers: &Writers) -> Option<Value> {
 }
 
 fn history(space: &Space, id: &str, offset: usize, writers: &Writers) -> Result<Value> {
-    let changes = all_changes(space, id)?;
+    let changes = space.inspect().history(id)?;
     Ok(page(changes.iter().rev(), offset, PAGE_ROWS, |change| {
         let values = change.values().into_iter();
         let values =

@@ -6,7 +6,6 @@ use crate::error::{ErrorKind, Result, ensure};
 use crate::facts::select::AboutOptions;
 use crate::facts::{Memory, belongs_to, entity_pattern_ids};
 use crate::graph::pattern::label;
-use crate::support::store::default_if_too_old;
 
 /// Returns the ids of the current facts about exactly this name, including its relations.
 pub fn ids_about(memory: &Memory, name: &str) -> Result<BTreeSet<String>> {
@@ -23,7 +22,7 @@ pub fn ids_about(memory: &Memory, name: &str) -> Result<BTreeSet<String>> {
 /// Returns the ids of the current and deleted facts that are about exactly this name or mention it.
 pub fn ids_to_erase(memory: &Memory, name: &str) -> Result<BTreeSet<String>> {
     let mut ids = ids_about(memory, name)?;
-    for deletion in default_if_too_old(memory.space().trash().list())? {
+    for deletion in memory.space().trash().list()? {
         let pattern = &deletion.pattern;
         if label(pattern) == name || belongs_to(pattern, |owner| owner == name) {
             ids.insert(pattern.id.to_string());

@@ -64,8 +64,7 @@ impl Home {
 
         if options.prepares_search {
             *lock(&self.embedder) = Some(embed_in_background(store));
-            // If this fails, for example because an older version has the store open, the first
-            // search builds the index.
+            // If this fails, the first search builds the index.
             let _ = store.maintenance().index_in_background();
         }
         Ok(())

@@ -9,7 +9,7 @@ use consilience::{Channel, ErrorKind, SpaceName, SpacePolicy, Store, Versions, W
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
-use crate::support::store::{default_if, default_if_too_old, shared_spaces};
+use crate::support::store::{default_if, shared_spaces};
 use crate::support::text::quoted;
 
 /// A remote's copy of a space, which syncs do not bring up to date. See
@@ -74,7 +74,7 @@ pub struct Requests {
 impl Requests {
     /// Reads the requests for the spaces that `policy` withholds or that `deliveries` lists.
     pub fn read(store: &Store, policy: &SpacePolicy, deliveries: &Deliveries) -> Result<Self> {
-        let requests = default_if(ErrorKind::ReadOnly, default_if_too_old(store.erasures()))?;
+        let requests = default_if(ErrorKind::ReadOnly, store.erasures())?;
         let mut spaces = deliveries.missed.clone();
         if !requests.is_empty() {
             spaces.extend(withheld_spaces(store, policy)?.into_keys());
@@ -185,7 +185,7 @@ fn dropped_copies(
     held: Option<&BTreeMap<SpaceName, Versions>>,
     deliveries: &Deliveries,
 ) -> Result<Vec<StaleCopy>> {
-    let requests = default_if(ErrorKind::ReadOnly, default_if_too_old(store.erasures()))?;
+    let requests = default_if(ErrorKind::ReadOnly, store.erasures())?;
     let mut copies = Vec::new();
     for (space, versions) in held.into_iter().flatten() {
         let is_missed = deliveries.missed.contains(space)

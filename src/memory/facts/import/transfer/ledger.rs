@@ -19,7 +19,6 @@ use serde_json::json;
 use crate::error::{Context, Error, Result};
 use crate::graph::import_episodes::{TAG_LEN, import_episodes};
 use crate::support::state_files::{DirectoryLock, StateFile};
-use crate::support::store::default_if_too_old;
 
 /// The files that this machine has imported, for
 /// [`Memory::import_tracked`](crate::Memory::import_tracked).
@@ -126,7 +125,7 @@ impl ImportLedger {
         }
 
         let live = space.snapshot()?;
-        let trash = default_if_too_old(space.trash().list())?;
+        let trash = space.trash().list()?;
         let deleted = trash.iter().map(|deletion| &deletion.pattern);
         let episodes = live
             .values()

@@ -20,7 +20,6 @@ use crate::graph::ids::observation_id;
 use crate::graph::import_episodes::{IMPORT_PREFIX, ImportEpisode, is_edited};
 use crate::graph::pattern::{entity_name, text};
 use crate::graph::view::EntityView;
-use crate::support::store::all_changes;
 
 /// Session names were truncated to this many characters.
 const SESSION_NAME_MAX: usize = 40;
@@ -184,7 +183,9 @@ fn is_written_by(
     episode: &EpisodeId,
     replica: &str,
 ) -> Result<bool> {
-    let authors: BTreeSet<_> = all_changes(space, pattern.id.as_str())?
+    let authors: BTreeSet<_> = space
+        .inspect()
+        .history(pattern.id.as_str())?
         .into_iter()
         .filter(|change| change.episodes.contains(episode))
         .map(|change| change.replica)

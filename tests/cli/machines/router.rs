@@ -284,21 +284,23 @@ fn tickets_omit_the_address_that_a_killed_node_left_behind() {
     open_port(home);
     assert!(ticket_has_public_address(home));
 
-    home.kill();
-    assert!(!ticket_has_public_address(home));
-    home.serve(SERVE_WITHOUT_MDNS);
-    assert!(!ticket_has_public_address(home));
-
-    // Older versions publish the address without a lock file. It is valid until the lease ends.
+    // An address is only valid until its lease ends.
     let store = home.folder.path().join("memories");
-    fs::remove_file(store.join("router.lock")).unwrap();
-    assert!(ticket_has_public_address(home));
     let file = File::options()
         .write(true)
         .open(store.join("router.address"))
         .unwrap();
     file.set_modified(SystemTime::now() - Duration::from_hours(2))
         .unwrap();
+    assert!(!ticket_has_public_address(home));
+    file.set_modified(SystemTime::now()).unwrap();
+    assert!(ticket_has_public_address(home));
+
+    home.kill();
+    assert!(!ticket_has_public_address(home));
+    home.serve(SERVE_WITHOUT_MDNS);
+    assert!(!ticket_has_public_address(home));
+    fs::remove_file(store.join("router.lock")).unwrap();
     assert!(!ticket_has_public_address(home));
 }
 

@@ -1,8 +1,8 @@
 //! Follows the notes that Claude Code keeps, with a tracked import whenever they change.
 //!
 //! `following/state.json` in the store records the user's consent, and salted hashes of the lines
-//! that were imported and are still in the notes. If the fact of such a line is missing, a node of
-//! an earlier version may have erased it, which leaves no other trace. The notes are only read.
+//! that were imported and are still in the notes. If the fact of such a line is missing, it may
+//! have been erased without retiring its id, which leaves no other trace. The notes are only read.
 //!
 //! The notes of Codex are not followed, because they name their project only in free text that a
 //! model has written.
@@ -60,18 +60,16 @@ struct State {
 /// The state of the import from one memory directory.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
 struct Progress {
-    /// A hash of the names, sizes and modification times of its notes. Earlier versions import the
-    /// directory when this differs.
-    stamp: u64,
-    /// A hash of everything that the last import depended on: see [`inputs`]. Earlier versions drop
-    /// it, so whatever they have imported is imported once more.
+    /// A hash of everything that the last import depended on: see [`inputs`]. Without it, the
+    /// directory is imported once more.
     inputs: Option<u64>,
     /// Whether an import has ever left a fact to its other sources.
     #[serde(default)]
     shares_facts: bool,
     /// Hashes of those of its lines that have been imported.
     seen: BTreeSet<u64>,
-    /// Hashes of the lines whose facts had disappeared when an earlier version looked.
+    /// Hashes of lines whose facts had disappeared. Old state files have them, and no import adds
+    /// any.
     gone: BTreeSet<u64>,
 }
 
@@ -298,7 +296,7 @@ impl Following {
         for hashes in lines {
             if live.contains(&hashes[0]) {
                 progress.seen.insert(hashes[0]);
-                // Earlier versions take a text for gone when another machine revises it.
+                // `gone` can list a text that another machine has only revised.
                 progress.gone.retain(|hash| !hashes.contains(hash));
             } else {
                 progress
@@ -307,7 +305,6 @@ impl Following {
             }
         }
 
-        progress.stamp = stamp;
         progress.inputs = Some(inputs);
         progress.shares_facts |= imported
             .retracted
@@ -384,6 +381,7 @@ fn inputs(space: &Space, directory: &Path, stamp: u64, shares_facts: bool) -> Re
     )))
 }
 
+/// Hashes the names, sizes and modification times of the notes.
 fn stamp(listing: &Listing) -> u64 {
     let notes = listing.notes.iter().map(|note| {
         let metadata = listing.root.join(note).metadata().ok();
@@ -398,4 +396,17 @@ fn stamp(listing: &Listing) -> u64 {
 fn hash(text: &str) -> u64 {
     let hash = blake3::hash(text.as_bytes());
     u64::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_with_a_stamp_and_without_inputs_is_read() {
+        let stored = r#"{"stamp": 7, "seen": [1], "gone": [2]}"#;
+        let progress: Progress = serde_json::from_str(stored).unwrap();
+        assert_eq!(progress.inputs, None);
+        assert_eq!((progress.seen, progress.gone), ([1].into(), [2].into()));
+    }
 }

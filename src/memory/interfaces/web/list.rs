@@ -163,8 +163,6 @@ impl Memories {
             "conflicts": conflicts.count(),
             "memories": memories.collect::<Value>(),
             "has_more": results.len() > count,
-            // Always false. Earlier versions could end a search early.
-            "is_late": false,
             "relations": relations,
             "warnings": warnings.iter().dedup().collect_vec(),
             "overdue": self.stores.overdue(),

@@ -1,8 +1,7 @@
 //! Passes the public address of the router from `serve --router` to `invite`.
 //!
 //! The address is in a file in the store directory, which a killed process leaves behind. To tell
-//! a live address from a stale one, the publisher holds a lock on a second file. Older versions
-//! write the address without the lock file, so for them only the age of the address is checked.
+//! a live address from a stale one, the publisher holds a lock on a second file.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -74,11 +73,12 @@ pub fn public_address(store: &Store, directory: &Path) -> Option<String> {
     if !store.is_attached() {
         return None;
     }
-    if File::open(directory.join(LOCK_FILE)).is_ok_and(|file| !is_locked(&LockFile::new(file))) {
+    let lock = File::open(directory.join(LOCK_FILE)).ok()?;
+    if !is_locked(&LockFile::new(lock)) {
         return None;
     }
 
-    // Every renewal rewrites the file.
+    // Every renewal rewrites the file, so an old one means that the lease has ended.
     let path = directory.join(ADDRESS_FILE);
     let age = fs::metadata(&path)
         .ok()?

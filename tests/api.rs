@@ -295,3 +295,23 @@ fn nodes_join_with_a_ticket_and_are_managed_by_peer_id() {
     let decisions = b.cluster().decisions().unwrap();
     assert!(decisions.contains(&(peer, Decision::Revoked)));
 }
+
+#[cfg(feature = "net")]
+#[test]
+fn an_ordinary_store_refuses_the_ticket_of_a_shared_one_before_it_creates_a_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let shared = Store::open(directory.path().join("shared")).unwrap();
+    let key = consilience::SharedKey::generate("team").unwrap();
+    shared.cluster().merge_shared_key(&key).unwrap();
+    let config = consilience::Config {
+        listen: vec!["/ip4/127.0.0.1/tcp/0".into()],
+        ..consilience::Config::default()
+    };
+    shared.cluster().connect(config).unwrap();
+    let ticket = shared.cluster().invite(&[]).unwrap();
+
+    let path = directory.path().join("private");
+    let joined = Store::open(&path).unwrap().cluster().join(&ticket);
+    assert_eq!(kind(joined), Some(ErrorKind::Invalid));
+    assert!(!path.join("cluster.key").exists());
+}

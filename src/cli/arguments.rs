@@ -138,9 +138,8 @@ pub enum Verb {
         /// Set the space's belief threshold on all nodes, from 0.5 to 0.99
         ///
         /// Choose a value above the cosine similarity of unrelated texts, which depends on the
-        /// embedding model, and try it with --similarity. Upgrade all nodes first: earlier versions
-        /// keep using 0.85. From then on, each removal leaves a tombstone with the pattern's id,
-        /// episodes and embedding, which only `erase` deletes.
+        /// embedding model, and try it with --similarity. From then on, each removal leaves a
+        /// tombstone with the pattern's id, episodes and embedding, which only `erase` deletes.
         #[arg(long, value_name = "COSINE", value_parser = threshold::parse)]
         #[arg(conflicts_with_all = ["similarity", "show_threshold"])]
         set_threshold: Option<f64>,

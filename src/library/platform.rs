@@ -44,8 +44,8 @@ pub use system::{
 /// to learn the address of a node behind NAT. Wine refuses to bind such a socket.
 pub const CAN_DIAL_FROM_LISTEN_PORT: bool = cfg!(unix);
 
-/// The start of the name of a [`replacement_file`]. Unlike the prefixes of earlier versions, it is
-/// safe to look for among a user's own files.
+/// The start of the name of a [`replacement_file`]. It is specific enough to look for among a
+/// user's own files.
 const REPLACEMENT_PREFIX: &str = ".tmp-consilience-unfinished-";
 /// The number of random letters and digits that follow the prefix.
 const RANDOM_CHARS: usize = 6;

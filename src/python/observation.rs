@@ -20,8 +20,7 @@ use crate::vector;
 ///   supports the buffer protocol.
 /// - `confidence`: how certain the pattern is, from 0 to 1.
 /// - `metadata`: a `dict` of up to 16 KiB of JSON, which `Space.search` and other methods can
-///   filter on. It replaces the previous metadata as a whole. Storing metadata moves the store to
-///   disk format 3, so nodes that only support earlier formats must be upgraded.
+///   filter on. It replaces the previous metadata as a whole.
 /// - `strength`: a second, application-defined number from 0 to 1.
 /// - `weight`: the evidence behind the confidence. Defaults to the number of episodes.
 /// - `at`: the time of the observation. Defaults to now.

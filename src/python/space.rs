@@ -178,9 +178,9 @@ impl Space {
     /// Warns about each file that a fact was imported from.
     ///
     /// Waits up to `timeout` seconds for connected nodes, and returns whether all nodes have
-    /// finished. A node cannot finish while it is away, runs an earlier version, has paused the
-    /// space or writes to it, so repeat the call until it returns `True`. Machines that sync only
-    /// through a remote do not count: they erase the space when they sync.
+    /// finished. A node cannot finish while it is away, has paused the space or writes to it, so
+    /// repeat the call until it returns `True`. Machines that sync only through a remote do not
+    /// count: they erase the space when they sync.
     ///
     /// Raises `NotFoundError` if the space has never held anything on this machine.
     #[pyo3(signature = (timeout=60.0))]
@@ -404,8 +404,8 @@ impl Space {
     /// highest wins. Raises `InvalidError` unless `cosine` is between 0.5 and 0.99.
     ///
     /// Choose a value above the cosine of unrelated texts, which depends on the embedding model.
-    /// Upgrade all nodes first: earlier versions keep using 0.85. From then on, each removal leaves
-    /// a tombstone with the pattern's id, episodes and embedding, which only `erase` deletes.
+    /// From then on, each removal leaves a tombstone with the pattern's id, episodes and embedding,
+    /// which only `erase` deletes.
     fn set_belief_threshold(&self, cosine: f64) -> PyResult<()> {
         self.wait(move |space| space.inspect().set_belief_threshold(cosine))
     }

@@ -203,8 +203,8 @@ pub fn warn_if_quarantined(cli: &Cli, store: &Store, space: &Space) {
 
 /// Returns the space that an assistant writes to.
 ///
-/// If no space is named, this is "default", so that a project's own memory stays separate. In
-/// stores from earlier versions and in clusters, it can instead be the only existing space.
+/// If no space is named, this is "default", so that a project's own memory stays separate. If a
+/// store or its cluster already keeps its memory in its only space, it is that space instead.
 pub fn space_of_assistant(cli: &Cli, store: &Store) -> Result<Space> {
     if is_dropped(store, DEFAULT_SPACE) || is_memory_elsewhere(store)? {
         return space_to_write(cli, store);

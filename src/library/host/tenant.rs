@@ -259,7 +259,7 @@ impl Tenant {
                 XxHash64::oneshot(0, bytemuck::cast_slice(vector))
             );
             found.pattern = with_suffix(&found.pattern, &hash[..SUFFIX_DIGITS]);
-            // An embedding without a label would require disk format 2.
+            // The label of an embedding defaults to the id.
             found.label.get_or_insert_with(|| found.pattern.clone());
         }
         found

@@ -78,7 +78,7 @@ pub trait Environment: Send + Sync {
     /// Runs before this thread queues a job for the writer thread.
     fn before_job(&self) {}
 
-    /// Whether deletions write hints, which earlier versions do not.
+    /// Whether deletions write hints. Tests turn this off to get stored markers without hints.
     fn writes_hints(&self) -> bool {
         true
     }

@@ -140,8 +140,7 @@ impl Observation {
     /// Sets application-defined metadata, replacing all metadata that this replica has seen.
     ///
     /// `fields` can be a map, a struct or any other value that serializes to a JSON object of up to
-    /// 16 KiB. [`Space::query`] can filter by its fields. Once metadata is stored, nodes that run
-    /// earlier versions need an upgrade.
+    /// 16 KiB. [`Space::query`] can filter by its fields.
     ///
     /// [`Space::query`]: crate::Space::query
     #[must_use]
@@ -177,8 +176,7 @@ impl Observation {
 
     /// Sets how well the episodes agree with each other, from 0 to 1. Defaults to the confidence.
     ///
-    /// The strength is stored and averaged like the confidence, and affects nothing else. Setting
-    /// it without a confidence requires nodes that run earlier versions to upgrade.
+    /// The strength is stored and averaged like the confidence, and affects nothing else.
     #[must_use]
     pub fn strength(mut self, strength: f64) -> Self {
         self.strength = Some(strength);

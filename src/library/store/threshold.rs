@@ -22,8 +22,7 @@ impl Inspector<'_> {
     ///
     /// Choose a value above the cosine of unrelated texts, which depends on the embedding model.
     /// Set it before a feed [matches by meaning](crate::Feed::by_meaning): beliefs are regrouped
-    /// after a change, but reports that a feed has merged into one pattern stay merged. Upgrade all
-    /// nodes first, because earlier versions relay the setting but keep using 0.85.
+    /// after a change, but reports that a feed has merged into one pattern stay merged.
     ///
     /// The value replaces those that this node has received. Of concurrent values, the highest
     /// wins. It is stored with the [tombstones](crate::Replication::tombstones), so

@@ -468,7 +468,7 @@ impl Trash<'_> {
         }
 
         // If the pattern was removed without `put`, the tombstone only has a quantized embedding.
-        // Disk format 1 cannot store an embedding without a label.
+        // Its label defaults to the id.
         restored.is_int8 = record.kept.is_none();
         let fallback_label =
             (restored.is_int8 && tombstone.embedding.is_some()).then(|| id.as_str().into());

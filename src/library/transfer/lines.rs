@@ -27,9 +27,7 @@
 //! Future releases may add new kinds of lines, and new fields anywhere except inside `events`.
 //! Readers ignore and report both.
 //!
-//! The version in the header only increases when older readers must reject the dump. It is 3 for
-//! stores in disk format 3 or later. Version 2 is skipped, because tests use it as an unsupported
-//! version.
+//! The number in the header is 1. Stored dumps can also have 3, which means the same format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

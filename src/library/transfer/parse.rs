@@ -86,7 +86,7 @@ pub struct Dump {
     pub versions: Versions,
     pub hashes: BTreeMap<Dot, Hash4>,
     pub forks: BTreeSet<Actor>,
-    /// Whether its last line announces another dump. Versions up to ceb84fb8 never do.
+    /// Whether its last line announces another dump. A trailer without `more` announces none.
     pub has_more: bool,
 }
 
@@ -161,7 +161,7 @@ impl Dump {
         self.from == SpaceName::private_settings().as_str()
     }
 
-    /// Older releases do not know that the space of the member list is internal, and dump it.
+    /// Whether this is the internal space of the member list, which some old dumps include.
     pub fn is_member_list(&self) -> bool {
         self.loaded.space.is_membership_space()
     }

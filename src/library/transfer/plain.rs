@@ -159,8 +159,8 @@ impl Store {
             let id = self.normalize_id(&name, &id);
             let id = id.map_err(|what| values.error(what))?;
             if line.label.is_none() && line.embedding.is_some() {
-                // An embedding without a label would require disk format 2, which earlier versions
-                // cannot open.
+                // The label of an embedding defaults to the one that the pattern has, or else its
+                // id.
                 let label = self
                     .existing_pattern(&name, &id)
                     .and_then(|pattern| pattern.label);
@@ -313,7 +313,7 @@ impl Line {
                     self.episodes = episodes;
                     deferred.remove("source_episodes");
                 }
-                // Earlier versions load such a line, whatever the field holds.
+                // Such a line is complete without the field, whatever that holds.
                 Err(_) if has_pattern && self.text.is_some() => {}
                 Err(what) => return Err(what),
             }

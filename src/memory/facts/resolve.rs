@@ -188,9 +188,9 @@ impl Resolver {
             return Ok(true);
         }
 
-        // Earlier versions and other programs retire nothing, but leave a tombstone. That of a
-        // retraction has only `restored from` episodes, and the store's markers, which start with
-        // NUL.
+        // A deletion that retired no id, such as one by another program, leaves a tombstone. That
+        // of a retraction has only `restored from` episodes, and the store's markers, which start
+        // with NUL.
         let Some(tombstone) = self.tombstone(id)? else {
             return Ok(false);
         };

@@ -3,16 +3,16 @@
 //! | episode | written by |
 //! |---|---|
 //! | `import of FILE-TAG/TIME` | a tracked import. `TAG` has 16 hex digits |
-//! | `import of NAME-xxxx/TIME` | other imports and earlier versions. `NAME` can be a directory |
+//! | `import of NAME-xxxx/TIME` | an untracked import. `NAME` can be a directory |
 //! | `restored from FILE/TIME` | a retraction or an undo. Visible once the fact is restored |
 //!
 //! `FILE` is a file name without its directory. `TAG` is random, and only the machine that imported
 //! the file knows which path it stands for.
 //!
 //! The id of a fact usually tells which entity and text it was imported with. Where it does not,
-//! as after a revision, the episode's record has the field `line=CHECKSUM`, which earlier versions
-//! ignore. The checksum is salted with the episode's time, and is erased with the fact. If the text
-//! starts with lines that govern it, the field is `line=CHECKSUM+LENGTH`, with their size in bytes.
+//! as after a revision, the episode's record has the field `line=CHECKSUM`. The checksum is salted
+//! with the episode's time, and is erased with the fact. If the text starts with lines that govern
+//! it, the field is `line=CHECKSUM+LENGTH`, with their size in bytes.
 
 use std::collections::BTreeSet;
 use std::path::Path;

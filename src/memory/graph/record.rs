@@ -6,8 +6,8 @@
 //! [project=none assigned] SESSION/TIME
 //! ```
 //!
-//! The record is part of the episode, because the same fact can hold in several projects. Earlier
-//! versions take it for the start of the session's name. Unknown fields are ignored.
+//! The record is part of the episode, because the same fact can hold in several projects. Unknown
+//! fields are ignored.
 
 use std::fmt;
 

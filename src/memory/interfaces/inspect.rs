@@ -28,9 +28,9 @@ pub struct Writers {
 impl Writers {
     /// Reads the names in a running store, a stopped one or a dump.
     ///
-    /// A recorded name comes first. A node of an earlier version, or one that replicates only some
-    /// spaces, records none, and has the name that it has told this node. A replica of a shared
-    /// memory otherwise has the name of its member. Damaged settings only cost their names.
+    /// A recorded name comes first. A node without one, such as one that replicates only some
+    /// spaces, has the name that it has told this node. A replica of a shared memory otherwise has
+    /// the name of its member. Damaged settings only cost their names.
     pub fn read(store: &Store) -> Result<Self> {
         let mut names = BTreeMap::new();
         let mut short_ids = BTreeMap::new();

@@ -74,8 +74,8 @@ impl<T: Serialize + DeserializeOwned + Default> StateFile<T> {
     /// Parses the file, or returns the default value if it is missing. Fails if that contradicts
     /// its checksum.
     ///
-    /// The first read after a crash, or after a write of an earlier version, records the checksum.
-    /// It does not wait for the lock.
+    /// The first read after a crash, or of a file that was written without a checksum, records the
+    /// checksum. It does not wait for the lock.
     pub fn read(&self) -> Result<T> {
         let Some(checksum) = &self.checksum else {
             return self.read_unchecked();

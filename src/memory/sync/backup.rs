@@ -31,7 +31,7 @@ pub fn write(store: &Store, output: &mut dyn Write) -> Result<Vec<String>> {
     let mut backup = BackupWriter::new(output);
     let mut warnings = backup.add_store(store)?;
 
-    // An earlier version may have loaded authors into a personal store.
+    // A personal store can hold authors from an old load.
     let authors = if is_personal(store) {
         Ok(())
     } else {

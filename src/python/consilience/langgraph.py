@@ -76,7 +76,7 @@ _Embedded = dict[str, list[float]]
 # A pattern id has at most 256 bytes, and the id of an item's extra vector is up to 40 bytes longer.
 _ITEM_ID_MAX = 216
 
-# Added in langgraph-checkpoint 4.3. Earlier versions did not validate batches.
+# langgraph-checkpoint validates batches, and has this function, only since 4.3.
 _validate_namespace: Callable[[Op], None] = getattr(base, "validate_op_namespace", lambda _: None)
 
 _COMPARISONS: dict[str, Callable[[float, float], bool]] = {
@@ -313,8 +313,8 @@ class _Items:
     def _vectors(self, item_id: str, item: Item, dimensions: int) -> list[_Vector]:
         """Return the vectors of an item's current value."""
         prefix, vectors = _vector_prefix(item_id, item), self.vectors.get(item_id, {})
-        # Earlier versions stored the first vector in a separate pattern, `{prefix}0`. If that
-        # pattern exists, the embedding of the item's own pattern is stale.
+        # An old item has its first vector in a separate pattern, `{prefix}0`. If that pattern
+        # exists, the embedding of the item's own pattern is stale.
         first = f"{prefix}0" if f"{prefix}0" in vectors else item_id
         return [
             vector

@@ -46,8 +46,8 @@ _T = TypeVar("_T")
 _TEXT_MAX = 64 * 1024
 # A pattern id has at most 256 bytes, and an item id is 35 bytes longer than its session name.
 _NAME_MAX = 221
-# An item id ends with `/<timestamp>-<random batch id>-<position in the batch>`. Earlier versions
-# wrote `/<timestamp>-<position>-<random number>`.
+# An item id ends with `/<timestamp>-<random batch id>-<position in the batch>`. Old ids end with
+# `/<timestamp>-<position>-<random number>`.
 _ID_SUFFIX = re.compile(r"/([0-9]{20})-([0-9a-f]+)-([0-9a-f]+)$")
 # The label of an item whose JSON is stored in chunks.
 _CHUNKS_LABEL = re.compile(r"([0-9]+) chunks")
@@ -118,7 +118,7 @@ class ConsilienceSession:
 
     @property
     def _chunk_episode(self) -> str:
-        """Chunks cite their own episode, so that earlier versions do not parse them as items."""
+        """Chunks cite their own episode, so that they are not listed as items."""
         return f"session-chunks/{self._name}"
 
     def _item_ids(self) -> list[str]:
@@ -173,7 +173,7 @@ def _sort_key(item_id: str) -> tuple[int, int, int, str]:
     suffix = _ID_SUFFIX.search(item_id)
     if suffix is None:
         return 0, 0, 0, item_id
-    # Decimal positions of earlier versions keep their order when they are read as hexadecimal.
+    # The decimal positions in old ids keep their order when they are read as hexadecimal.
     return int(suffix[1]), int(suffix[2], 16), int(suffix[3], 16), item_id
 
 

@@ -45,8 +45,7 @@ pub struct Observe {
     /// An embedding for vector search: comma- or space-separated numbers, or a JSON array
     #[arg(long, value_name = "NUMBERS", allow_hyphen_values = true)]
     embedding: Option<String>,
-    /// A JSON object of up to 16 KiB, for example {"user": "ada"}, which replaces earlier metadata.
-    /// Once metadata is used, nodes that run earlier versions must be upgraded
+    /// A JSON object of up to 16 KiB, for example {"user": "ada"}, which replaces earlier metadata
     #[arg(long, value_name = "JSON", value_parser = Metadata::from_json)]
     metadata: Option<Metadata>,
 }
@@ -84,8 +83,7 @@ pub fn observe(options: Observe, cli: &Cli) -> Result<()> {
     }
 
     if embedding.is_some() && label.is_none() {
-        // An embedding without a label would upgrade the store to format 2, which earlier versions
-        // cannot open.
+        // The label of an embedding defaults to the one that the pattern has, or else its id.
         let existing = space.get(&id)?.and_then(|existing| existing.label);
         label = Some(existing.map_or(options.pattern, |label| label.to_string()));
     }

@@ -103,8 +103,8 @@ fn erase_all(options: &Erase, cli: &Cli) -> Result<()> {
     let result = report_erasure(&store, &space, &erased, Found::Something, cli);
     if erased.nodes.iter().any(|node| !node.is_done) {
         say!(
-            "a node cannot finish while it is away, runs an earlier version, has paused the space \
-             or writes to it: repeat the command until all nodes have finished"
+            "a node cannot finish while it is away, has paused the space or writes to it: \
+             repeat the command until all nodes have finished"
         );
     }
     result

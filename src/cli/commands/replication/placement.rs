@@ -189,7 +189,7 @@ struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    /// Fails if no node is running, or if it is too old to support placement.
+    /// Fails if no node is running.
     fn new(store: &'a Store, cli: &'a Cli) -> Result<Self> {
         let placements = store.cluster().placement();
         let placements = placements.map_err(|error| explain_missing_node(error, store, cli))?;
@@ -257,8 +257,8 @@ impl<'a> Node<'a> {
         })?;
         let add = self.cli.hint("placement add SPACE");
         say!(
-            "a paused space still syncs through a shared folder with `exchange`, or if an older \
-             version opens the store. To resume it, run `{add}`"
+            "a paused space still syncs through a shared folder with `exchange`. To resume it, \
+             run `{add}`"
         );
         Ok(())
     }

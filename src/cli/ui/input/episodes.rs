@@ -93,7 +93,7 @@ fn read_ids(cell: &str, braces: Braces) -> Result<(Vec<String>, Option<Doubt>), 
         return Ok((items.into_iter().map(listed_id).try_collect()?, doubt));
     }
 
-    // What cannot be unwrapped into valid ids is kept, because earlier versions have loaded it.
+    // What cannot be unwrapped into valid ids is kept, because stores already cite it in that form.
     let printed = lists::in_printed_object(cell);
     if let Some(Ok(Some(items))) = printed.map(lists::read)
         && let Ok(ids) = items

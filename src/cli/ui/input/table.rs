@@ -183,7 +183,7 @@ fn unpadded<'a>(cell: &'a [u8], title: &[u8]) -> Result<&'a [u8], String> {
 struct CellReader {
     is_tsv: bool,
     braces: Braces,
-    /// Whether the episodes are in a column that earlier versions ignored in such a table, so that
+    /// Whether the episodes are in a column that such a table may use for something else, so that
     /// it must not fail a row that has a text.
     are_episodes_optional: bool,
     /// For each kind of warning, its text for the first cell, and the number of cells.

@@ -88,7 +88,7 @@ impl Dumps<'_> {
     }
 
     /// A request also reaches the nodes that do not have the space, but it expires. The marker
-    /// lasts, but earlier versions did not always write one.
+    /// lasts, but an old erasure may have left none.
     fn is_erased_since(&self, name: &SpaceName, unit: &Unit, requests: &[Erasure]) -> Result<bool> {
         let hidden = space_of(name);
         for (part, dump) in [name, &hidden].into_iter().zip(unit.dumps()) {

@@ -60,13 +60,12 @@ pub struct Import {
     pub(crate) files: Vec<SourceFile>,
     /// The canonical path of the input, if it is a directory.
     pub(crate) directory: Option<PathBuf>,
-    /// The names that earlier versions gave to project notes, by index into `entities`.
+    /// The generic names under which project notes may already be stored, by index into `entities`.
     pub(crate) former_names: BTreeMap<usize, String>,
-    /// The texts that earlier versions made of a fact's lines, where they differ, by the index into
-    /// `entities` and that of the fact.
+    /// The texts under which a fact's lines may already be stored, where they differ, by the index
+    /// into `entities` and that of the fact.
     pub(crate) former_texts: BTreeMap<(usize, usize), Vec<String>>,
-    /// The lines that were facts in earlier versions and now only introduce others, by index into
-    /// `entities`.
+    /// The lines that only introduce others, but may be stored as facts, by index into `entities`.
     pub(crate) introductions: BTreeMap<usize, Vec<String>>,
     /// The lead-ins that have all or part of a block, by the hash of its full text.
     pub(crate) quotations: HashMap<blake3::Hash, BTreeSet<String>>,
@@ -205,7 +204,7 @@ impl Import {
             Some(directory) if is_note(path) => self.memory_directories.authorship(path, directory),
             _ => Authorship::Plain,
         };
-        // A team note counts as empty, which retracts what earlier versions have imported from it.
+        // A team note counts as empty, which retracts any stored facts that were imported from it.
         let content = if let Authorship::Team = authorship {
             self.team_notes += 1;
             Vec::new()

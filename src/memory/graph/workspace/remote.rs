@@ -1,7 +1,7 @@
 //! Decides which URLs are the same git repository.
 //!
-//! Statements record the hash of a URL as it is written in their clone, which is what earlier
-//! versions compare. Hashes cannot be normalized afterwards, so a [`Remote`] lists its spellings.
+//! Statements record the hash of a URL as it is written in their clone. Hashes cannot be normalized
+//! afterwards, so a [`Remote`] lists its spellings.
 
 use std::collections::BTreeSet;
 

@@ -104,7 +104,7 @@ pub struct Session {
 impl Session {
     /// Reads the record of a session, or discards it if `is_reset` is set.
     pub fn open(store_directory: &Path, id: &str, is_reset: bool) -> Self {
-        // Earlier versions have another format, and derive another name.
+        // The number belongs to the format, so a record in another format is never found.
         let key = blake3::derive_key("consilience hook session 2", id.as_bytes());
         let name = blake3::hash(&key).to_hex();
         let path = store_directory.join(DIRECTORY).join(&name[..32]);

@@ -274,7 +274,7 @@ fn gemini_cli(home: &Path) -> Vec<Assistant> {
     let standard = UserDirectory::GEMINI.standard(home);
     let configured = UserDirectory::GEMINI.configured();
     match configured.filter(|configured| *configured != standard) {
-        // Earlier versions of `setup` ignored the variable.
+        // The standard directory can hold an entry although the variable is set.
         Some(configured) => vec![
             in_directory(configured),
             in_directory(standard).used_if(false),

@@ -12,12 +12,12 @@ use super::shell::Shell;
 use crate::platform::assistants::HOOKS_USE_POWERSHELL;
 
 const SUBCOMMAND: &str = "recall";
-/// Gemini CLI and VS Code add only JSON output to the context. Earlier versions of `setup` wrote
-/// hooks without these arguments.
+/// Gemini CLI and VS Code add only JSON output to the context. An installed hook may lack these
+/// arguments.
 const JSON_OUTPUT: [&str; 2] = ["--format", "json"];
 /// Ends each command, in POSIX shells and in PowerShell. Assistants block the prompt after some
 /// exit codes: Gemini CLI after any above 1, such as the 127 of a program that is gone, and the
-/// others after 2. Earlier versions of `setup` wrote hooks without it.
+/// others after 2. An installed hook may lack this ending.
 const ALWAYS_SUCCEED: &str = "; exit 0";
 const OTHER_STORE: &str = "the hooks still read another store or space: add --hooks to switch them";
 /// Bounds how long a prompt waits for a busy store.

@@ -390,7 +390,7 @@ fn is_bare(entry: &Value) -> bool {
 /// Gives our entry the command line of `original`.
 fn restore(entry: &mut Value, original: &Value) {
     if is_bare(entry) {
-        // Earlier versions dropped the other fields of an entry that they replaced.
+        // A bare entry may have replaced one with other fields.
         entry.clone_from(original);
         return;
     }

@@ -22,7 +22,7 @@ pub fn profiles(user_directory: &Path) -> Vec<Profile> {
     let with_servers: Vec<&OsStr> = registered
         .filter(|profile| profile["useDefaultFlags"]["mcp"] != true)
         .filter_map(|profile| {
-            // Earlier versions of VS Code stored a URI instead of the name of the directory.
+            // An old profile has a URI instead of the name of the directory.
             let location = &profile["location"];
             let location = location.as_str().or(location["path"].as_str())?;
             Path::new(location).file_name()

@@ -167,7 +167,7 @@ impl Table {
             .rows
             .iter()
             .filter(|row| match ROLES.get(row.role as usize) {
-                // Earlier versions save the same file, and give this role to textless patterns.
+                // A saved file can give this role to textless patterns.
                 Some(Some(Kind::Observation)) => row.text_len > 0,
                 role => role.is_some(),
             });

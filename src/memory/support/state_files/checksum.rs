@@ -4,9 +4,8 @@
 //! the old and the new one during a write, so that a crash leaves no mismatch. It holds no content,
 //! so removed credentials and erased data have no second copy.
 //!
-//! Earlier versions write state files without updating the checksum, and reject additional fields
-//! in most of them. They never end a file with [`MARK`], so only a file with that ending is
-//! compared. They never delete a state file either.
+//! A state file that does not end with [`MARK`] was written without updating the checksum, so only
+//! a file with that ending is compared.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

@@ -159,7 +159,8 @@ pub struct LinkStatus {
     /// The outcome of the recent syncs.
     pub state: LinkState,
     /// The number of changes that the remote may get and does not have, by their version vectors.
-    /// `None` if the memory cannot be read, or has changed since an earlier version synced it.
+    /// `None` if the memory cannot be read, or has changed since a sync that recorded no version
+    /// vectors.
     pub unsent: Option<u64>,
     /// The paused or excluded spaces with changes that the remote lacks. `unsent` omits these.
     pub left_out: Vec<SpaceName>,
@@ -271,7 +272,7 @@ impl Link {
                 _ => &BTreeMap::new(),
             };
             let unsent = if state.versions.is_none() && state.last_success.is_some() {
-                // An earlier version records only the digest.
+                // A state without `versions` has only the digest.
                 (exchanger.store_digest()?.to_string() == state.synced_digest).then_some(0)
             } else {
                 Some(exchanger.unsent(sent)?)

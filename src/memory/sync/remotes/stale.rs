@@ -146,8 +146,8 @@ pub fn is_ahead(store: &Store, space: &SpaceName, held: &BTreeMap<SpaceName, Ver
     }
 }
 
-/// Lists the stale copies of a remote that has the changes in `held`. That is `None` if an earlier
-/// version has not recorded them, in which case the remote may hold any space.
+/// Lists the stale copies of a remote that has the changes in `held`. That is `None` if no sync has
+/// recorded them, in which case the remote may hold any space.
 pub fn stale_copies(
     store: &Store,
     policy: &SpacePolicy,

@@ -75,9 +75,9 @@ pub struct LinkState {
     uploads: usize,
     /// The digest that the store had when the last successful sync began.
     pub(super) synced_digest: String,
-    /// The changes that the remote had after the last success. Earlier versions drop this field.
+    /// The changes that the remote had after the last success. An old state file lacks them.
     pub(super) versions: Option<BTreeMap<SpaceName, Versions>>,
-    /// The erasures that the remote has missed. Earlier versions drop this field.
+    /// The erasures that the remote has missed.
     pub(super) deliveries: Deliveries,
     /// The id of the key under which the remote has `versions`.
     pub(super) key_id: [u8; 8],

@@ -6,8 +6,7 @@
 //!
 //! The keys are derived from the personal cluster key. Patterns that were written under another
 //! cluster key are ignored, and each machine publishes its local copy again under the new one.
-//! Entries of another type are ignored too, so several lists share the space, and earlier versions
-//! relay the lists that they do not know.
+//! Entries of another type are ignored too, so several lists share the space.
 //!
 //! A store that knows that its key was replaced publishes nothing, because the lists hold the keys
 //! of shared memories, and a machine that was locked out could read them.

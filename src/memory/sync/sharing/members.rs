@@ -68,7 +68,7 @@ struct Machine {
     member: Identity,
     host: String,
     peer: Option<String>,
-    /// Identifies the machine across leaving and joining again. Earlier versions do not record it.
+    /// Identifies the machine across leaving and joining again. An old entry has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
 }

@@ -135,7 +135,7 @@ impl Owner {
                 .chain(section.prohibitions);
             let mut content = introductions::facts(&missing.collect_vec(), section.blocks);
 
-            // Older versions of Claude Code write notes into the index, beside the links.
+            // The index can hold notes beside its links.
             let is_link = |text: &str| is_index && text.contains("](") && text.contains(".md)");
             content.items.retain(|fact| !is_link(&fact.block.text));
             content.introductions.retain(|line| !is_link(line));

@@ -52,7 +52,7 @@ pub enum Shape {
 pub struct Block {
     pub shape: Shape,
     pub text: String,
-    /// The fact that earlier versions made of this block, if any.
+    /// The text under which this block may already be stored as a fact, if any.
     pub former: Option<String>,
 }
 
@@ -65,7 +65,7 @@ pub struct Fact {
 #[derive(Default)]
 pub struct Facts {
     pub items: Vec<Fact>,
-    /// The facts of earlier versions that are now only lead-ins.
+    /// The lines that are only lead-ins, but may be stored as facts.
     pub introductions: Vec<String>,
     /// Each lead-in, with the hash of each block that it quotes.
     pub quotations: Vec<(blake3::Hash, Rc<str>)>,

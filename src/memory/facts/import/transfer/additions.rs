@@ -350,7 +350,7 @@ impl<'a> Writer<'a> {
             return Ok(());
         }
 
-        // Earlier versions gave preferences the type `note`, and merged project rules into them.
+        // Stored preferences can have the type `note`, with project rules merged into them.
         let is_from_elsewhere = |fact: &Arc<Pattern>| {
             is_only_imported(fact)
                 && !self.claims.contains(fact.id.as_str())

@@ -30,7 +30,7 @@ pub struct Claims<'a> {
     pub entities: Vec<EntityClaim<'a>>,
     pub has_vanished: HasVanished<'a>,
     pub trash: Vec<Forgotten>,
-    /// The [`line_ids`] of the deleted facts in the trash, which earlier versions do not retire.
+    /// The [`line_ids`] of the deleted facts in the trash, whose ids may not be retired.
     pub deleted_lines: BTreeSet<String>,
     /// The entities and facts in the space that cite each file, by its tag.
     cited: BTreeMap<&'a str, Vec<&'a Pattern>>,
@@ -47,7 +47,7 @@ pub struct EntityClaim<'a> {
     pub id: String,
     /// The name, spelled like that of an existing entity.
     pub name: String,
-    /// The name that earlier versions gave the entity, if it is a different one.
+    /// The name under which the entity may already be stored, if it is a different one.
     pub former_name: Option<String>,
     pub kind: &'a str,
 }
@@ -61,7 +61,7 @@ pub struct Line<'a> {
     pub entity: &'a EntityClaim<'a>,
     pub position: Position,
     pub text: &'a str,
-    /// What earlier versions made of the line, where that differs from `text`.
+    /// The texts under which the line may already be stored, where they differ from `text`.
     pub former_texts: &'a [String],
 }
 
@@ -100,7 +100,7 @@ impl EntityClaim<'_> {
         })
     }
 
-    /// Returns the lines that were facts in earlier versions, and now only introduce others.
+    /// Returns the lines that only introduce others, but may be stored as facts.
     pub fn introductions(&self) -> impl Iterator<Item = &str> {
         self.parsed
             .introductions

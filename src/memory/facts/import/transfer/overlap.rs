@@ -52,7 +52,7 @@ impl Overlap {
             known += usize::from(line.texts().map(is_known).fold_ok(false, bool::max)?);
             total += 1;
         }
-        // Earlier versions imported these too.
+        // These lines may be stored as facts too.
         for text in entities.iter().flat_map(EntityClaim::introductions) {
             if known == 0 && is_known(text)? {
                 return Ok(Self::Some);

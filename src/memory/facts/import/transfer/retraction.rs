@@ -56,7 +56,7 @@ pub enum Outcome {
     Removed,
     /// It stays, because it has another source or was edited.
     Kept,
-    /// An earlier version imported it under a generic title. It now has the name of its project.
+    /// It was stored under a generic title. It now has the name of its project.
     Moved,
 }
 

@@ -5,8 +5,8 @@
 //! copies of a note, the first to see a change adds a fact, and the second revises the old one.
 //! Readers merge the two, and neither machine ever undoes what the other has written.
 //!
-//! The exception is a text that earlier versions took out of its context, which is just as wrong in
-//! every copy. Those versions take its revision for a correction, and leave it alone.
+//! The exception is a text that was stored without its context, which is just as wrong in every
+//! copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -84,7 +84,7 @@ impl Verdict {
                 // The same text in another note, without this lead-in, is a different statement.
                 Some(Self::Deleted) if text != line.text && scope == ASSISTANT_NOTES => {}
                 Some(removal) => return Ok(removal),
-                // An erasure by an earlier version makes a line vanish without a record.
+                // An erasure that retired no id has made the line vanish without a record.
                 None if holder.is_none()
                     && (claims.has_vanished)(name, text)
                     && (text == line.text || recorded(ASSISTANT_NOTES)?.is_none()) =>
@@ -124,7 +124,7 @@ impl Verdict {
     ) -> Result<bool> {
         let name = entity.name.as_str();
         let recorded = Self::recorded(claims, entity.scopes(tags).chain([name]), block)?;
-        // Unlike a deletion, an erasure by an earlier version leaves no tombstone.
+        // Unlike a deletion, an erasure that retired no id has left no tombstone.
         let id = observation_id(name, block);
         Ok(recorded == Some(Self::Erased)
             || (claims.has_vanished)(name, block)
@@ -136,8 +136,8 @@ impl Verdict {
         !matches!(self, Self::Live(_) | Self::New(_))
     }
 
-    /// Other notes can still have the name that earlier versions gave to the entity, so a tracked
-    /// import only counts for the notes of an assistant.
+    /// Other notes can still have the former name of the entity, so a tracked import only counts
+    /// for the notes of an assistant.
     fn under_former_name(resolver: &Resolver, line: Line, texts: &[&str]) -> Result<Option<Self>> {
         let is_untracked = |fact: &Pattern| import_episodes(fact).any(|parts| parts.tag.is_none());
         for (name, &imported) in line.entity.former_name.iter().cartesian_product(texts) {

@@ -305,7 +305,7 @@ impl<'a> Repository<'a> {
             self.create("sha1")?;
         }
 
-        // The cache of an earlier version has no attributes.
+        // An existing cache may lack the attributes.
         let info = self.git.repository().join("info");
         let path = info.join("attributes");
         if !fs::read_to_string(&path).is_ok_and(|attributes| attributes == ATTRIBUTES) {

@@ -426,11 +426,6 @@ impl Assignments<'_> {
             divided.retain(|new| {
                 !new.episodes.is_empty() || new.opinion.is_some() || new.description.is_some()
             });
-            for new in &divided {
-                if new.pattern != id && !self.patterns.contains_key(&new.pattern) {
-                    self.tombstone_index.spare_continuation(&new.pattern);
-                }
-            }
             changes.extend(divided.into_iter().map(Change::Observe));
         }
         changes

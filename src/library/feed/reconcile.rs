@@ -35,7 +35,6 @@ impl Run<'_> {
             for index in related.keys() {
                 tombstones.start_reconciling(*index);
             }
-            tombstones.spare_growing(&related);
 
             let now = milliseconds(environment::now());
             let covered_patterns = tombstones.covered_patterns(&related);

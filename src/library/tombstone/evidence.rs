@@ -28,7 +28,7 @@ use super::verdict::{Candidate, Cover, Verdict};
 
 /// Feeds let a tombstone grow to this many episodes and markers. The rest is left for manual
 /// changes, and for what other nodes record concurrently.
-pub(super) const SIZE_MAX: usize = EPISODES_MAX - 1024;
+const SIZE_MAX: usize = EPISODES_MAX - 1024;
 /// Repeated reports of old episodes are recorded only up to this size, so that they do not take
 /// the capacity that new evidence needs.
 const SIZE_MAX_FOR_REPEATS: usize = EPISODES_MAX / 4;

@@ -6,6 +6,7 @@
 use std::cell::LazyCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
 use std::sync::Arc;
 
 use consilience_crdt::model::{
@@ -384,10 +385,7 @@ impl TombstoneIndex {
             (Some((similarity, nearest)), Some((closest, index))) => {
                 // If the nearest pattern survived the removal, the tombstone must be closer by more
                 // than its quantization error.
-                let is_survivor = self.all[*index]
-                    .record
-                    .survivors
-                    .contains(&id_digest(nearest));
+                let is_survivor = self.all[*index].has_survivor(nearest);
                 *closest > similarity + if is_survivor { QUANTIZATION_ERROR } else { 0 }
             }
             (Some(_), None) => false,
@@ -477,13 +475,24 @@ impl Entry {
         !self.continues_survivor(&pattern.id) && self.record.covers_similar(pattern)
     }
 
-    /// Whether `id` is that of a continuation whose first pattern survived the removal.
-    pub(super) fn continues_survivor(&self, id: &PatternId) -> bool {
-        let Some(Part { series, .. }) = Part::of_continuation(id) else {
+    /// Whether the pattern `id`, which is not the tombstone's own, is a survivor of the removal.
+    fn has_survivor(&self, id: &PatternId) -> bool {
+        self.record.survivors.contains(&id_digest(id)) || self.continues_survivor(id)
+    }
+
+    /// Whether `id` is that of a continuation that follows a survivor in its series.
+    fn continues_survivor(&self, id: &PatternId) -> bool {
+        let Some(Part { series, number }) = Part::of_continuation(id) else {
             return false;
         };
-        // A tombstone lists its own pattern among the survivors.
-        self.record.survivors.contains(&series) && self.part != (Part { series, number: 0 })
+        // The series usually decides. But some stored tombstones list a continuation without its
+        // series, and the tombstone of a first pattern cannot list its own.
+        let first = Part { series, number: 0 };
+        let digests = once(series).chain(first.later_ids().map(|id| id_digest(&id)));
+        (0..number).zip(digests).any(|(number, digest)| {
+            // A tombstone lists its own pattern among the survivors.
+            self.record.survivors.contains(&digest) && self.part != (Part { series, number })
+        })
     }
 
     /// Whether a neighbor of the tombstone's embedding is close enough to have the same meaning.

@@ -143,7 +143,8 @@ pub enum Marker<'a> {
     Revision(&'a str),
     /// This episode was retracted.
     Retracted(Digest),
-    /// This similar pattern remained when the tombstone's pattern was removed.
+    /// This similar pattern, or one of its series, remained when the tombstone's pattern was
+    /// removed.
     Survivor(Digest),
     /// This similar pattern kept citing a retracted episode.
     CitingSurvivor(Digest),

@@ -52,9 +52,9 @@ pub struct Tombstone {
     named: OnceLock<BTreeSet<Digest>>,
     /// Digests of episodes that were retracted.
     pub retracted: BTreeSet<Digest>,
-    /// Id digests of the similar patterns that remained when this pattern was removed. This
-    /// pattern's own digest is always included, to distinguish "no survivors" from "not recorded"
-    /// (an empty set).
+    /// Id digests of the similar patterns that remained when this pattern was removed, and of the
+    /// first pattern of their series. This pattern's own digest is always included, to distinguish
+    /// "no survivors" from "not recorded" (an empty set).
     pub survivors: BTreeSet<Digest>,
     /// Like `survivors`, for the similar patterns that kept citing the retracted episodes.
     pub citing_survivors: BTreeSet<Digest>,

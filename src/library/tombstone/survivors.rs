@@ -1,9 +1,9 @@
 //! What a removal or retraction records about similar patterns, in a space whose reports are
 //! matched by meaning: the survivors, and the rounds that it starts in other tombstones.
 //!
-//! Earlier versions do not know that the continuations of a survivor are survivors too, and their
-//! feeds would undo them. A tombstone therefore lists them by id. It does so before they exist,
-//! because a pattern can reach another node sooner than a tombstone update.
+//! A survivor can be continued after the removal, and the continuation can reach another node
+//! sooner than a tombstone update. The removal therefore records the series of each survivor, which
+//! stands for the continuations that do not exist yet.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,18 +12,11 @@ use consilience_crdt::model::{Change, EPISODES_MAX, EpisodeId, Part, Pattern, Pa
 
 use super::content::cite;
 use super::coverage::Related;
-use super::evidence::SIZE_MAX;
 use super::index::TombstoneIndex;
-use super::marker::{Marker, id_digest, to_episodes};
+use super::marker::{Marker, to_episodes};
 use super::threshold::Threshold;
 use super::updates::{citations, markers, start_round};
 
-/// How many continuations of a survivor are listed in advance. One of them alone could be skipped
-/// because its id is taken.
-const CONTINUATIONS_AHEAD: usize = 2;
-/// Feeds list the continuations of a survivor from this many episodes on, which is a sixteenth of
-/// the way to the first. Most patterns stay smaller, and cause no write.
-const GROWING_EPISODES: usize = 1024;
 /// Citations are recorded only up to this size of a tombstone, which leaves its capacity to the
 /// retractions themselves.
 const SIZE_MAX_FOR_CITATIONS: usize = EPISODES_MAX / 4;
@@ -91,8 +84,8 @@ impl TombstoneIndex {
         // The pattern's own id tells "no survivors" from "not recorded".
         let ids = similar.iter().map(|pattern| &pattern.id).chain([id]);
         let mut survivors = markers(kind, ids);
-        let size = tombstone.map_or(0, |old| old.episodes.len());
         if let Change::Retract(_, episodes) = change {
+            let size = tombstone.map_or(0, |old| old.episodes.len());
             let retracted = &changed.episodes & episodes;
             let citing = similar.iter().map(Arc::as_ref).chain([changed]);
             let recorded: Vec<_> = citing
@@ -103,10 +96,9 @@ impl TombstoneIndex {
                 survivors.extend(recorded);
             }
         } else {
-            let size = size + changed.episodes.len();
-            let ahead = similar.iter().flat_map(|pattern| next_ids(&pattern.id));
-            let ahead: Vec<_> = ahead.take(SIZE_MAX.saturating_sub(size)).collect();
-            survivors.extend(markers(kind, &ahead));
+            // A series has the digest of its first pattern, which may be gone.
+            let series = similar.iter().map(|pattern| Part::of(&pattern.id).series);
+            survivors.extend(to_episodes(series.map(Marker::Survivor)));
         }
         updates.push(Change::CiteMissing(id.clone(), survivors));
         updates
@@ -153,48 +145,4 @@ impl TombstoneIndex {
             Vec::new()
         }
     }
-
-    /// Queues the updates that list the next continuations of the large survivors in `related`.
-    pub fn spare_growing(&mut self, related: &Related) {
-        for (index, patterns) in related {
-            for pattern in patterns {
-                if pattern.episodes.len() >= GROWING_EPISODES
-                    || Part::of_continuation(&pattern.id).is_some()
-                {
-                    self.spare(*index, &pattern.id);
-                }
-            }
-        }
-    }
-
-    /// Like [`TombstoneIndex::spare_growing`], for a continuation that is about to be created.
-    pub fn spare_continuation(&mut self, id: &PatternId) {
-        for index in 0..self.all().len() {
-            self.spare(index, id);
-        }
-    }
-
-    /// If the pattern `id` is a survivor of a tombstone, lists it and its next continuations there.
-    fn spare(&mut self, index: usize, id: &PatternId) {
-        let tombstone = self.entry_mut(index);
-        let is_listed = tombstone.record.survivors.contains(&id_digest(id));
-        if tombstone.pattern.id == *id || !is_listed && !tombstone.continues_survivor(id) {
-            return;
-        }
-
-        let mut added = Vec::new();
-        for id in [id.clone()].into_iter().chain(next_ids(id)) {
-            let id = id_digest(&id);
-            if tombstone.size < EPISODES_MAX && tombstone.record.survivors.insert(id) {
-                tombstone.size += 1;
-                added.push(Marker::Survivor(id));
-            }
-        }
-        let updates = cite(&tombstone.pattern.id, to_episodes(added));
-        self.pending_updates.extend(updates);
-    }
-}
-
-fn next_ids(id: &PatternId) -> impl Iterator<Item = PatternId> {
-    Part::of(id).later_ids().take(CONTINUATIONS_AHEAD)
 }

@@ -1,9 +1,10 @@
 //! Beliefs that have outgrown one pattern.
 
+use std::collections::BTreeSet;
+use std::iter::once;
 use std::time::Duration;
 
 use consilience::Observation;
-use consilience::tombstone::Tombstone;
 use consilience_crdt::model::Part;
 use consilience_crdt::model::codec::digest;
 
@@ -112,40 +113,114 @@ fn remove_similar(node: &Node) {
     node.space.remove("similar").unwrap();
 }
 
-/// Counts the continuations of `p` that are safe from a version that takes them for unrelated ids.
-fn spared_by_id(node: &Node) -> usize {
-    let tombstone = Tombstone::read(&node.tombstones.get("similar").unwrap().unwrap());
-    let mut pattern = node.space.get("p").unwrap().unwrap();
-    let is_covered = Part::of(&pattern.id).later_ids().map(|id| {
-        pattern.id = id;
-        tombstone.covers_similar(&pattern)
-    });
-    is_covered.take_while(|is_covered| !is_covered).count()
+/// Returns the id of a part of the series of `p`.
+fn part(number: usize) -> String {
+    let later = Part::of(&"p".try_into().unwrap()).later_ids();
+    let mut ids = once("p".to_owned()).chain(later.map(|id| id.as_str().to_owned()));
+    ids.nth(number).unwrap()
+}
+
+/// Gives `node` parts of the series of `p`, which an offline engine wrote with one episode each.
+fn receive_parts(node: &Node, numbers: &[usize]) {
+    let offline = Node::new(false);
+    offline.report(numbers.iter().map(|n| rain(&part(*n), *n..n + 1)));
+    pull(&node.space, &offline.space);
+}
+
+fn survivor_marker(id: &str) -> String {
+    format!("\0left-{}", digest(id.as_bytes()))
+}
+
+/// Returns the markers of survivors in the tombstone `id`.
+fn survivors(node: &Node, id: &str) -> BTreeSet<String> {
+    let markers = node.tombstones.get(id).unwrap().unwrap().episodes;
+    let markers = markers.iter().map(|marker| marker.as_str().to_owned());
+    markers.filter(|each| each.starts_with("\0left-")).collect()
+}
+
+/// Asserts how many episodes the belief shows, before and after its feed has applied the
+/// tombstones.
+#[track_caller]
+fn assert_shows(node: &Node, beliefs: &[usize]) {
+    assert_eq!(node.beliefs(), beliefs);
+    node.report([]);
+    assert_eq!(node.beliefs(), beliefs);
 }
 
 #[test]
-fn a_removal_lists_the_continuations_of_a_survivor_before_they_exist() {
+fn a_survivor_is_continued_without_an_update_of_the_tombstone() {
     let node = Node::new(true);
-    node.report([rain("p", 0..2)]);
+    receive_parts(&node, &[0]);
     remove_similar(&node);
-    assert_eq!(spared_by_id(&node), 2);
+    let listed = ["p", "similar"].map(survivor_marker);
+    assert_eq!(survivors(&node, "similar"), listed.into());
+
+    let [_, before] = node.versions();
+    receive_parts(&node, &[1, 9]);
+    assert_shows(&node, &[3]);
+    assert_eq!(node.versions()[1], before);
 }
 
 #[test]
-fn a_feed_lists_the_continuations_that_an_earlier_version_has_left_out() {
+fn a_survivor_whose_first_pattern_is_gone_can_be_continued() {
     let node = Node::new(true);
-    node.report([rain("p", 0..1024)]);
+    receive_parts(&node, &[2]);
     remove_similar(&node);
-    let ids = Part::of(&"p".try_into().unwrap()).later_ids().take(2);
-    let markers = ids.map(|id| format!("\0left-{}", digest(id.as_str().as_bytes())));
-    node.tombstones.retract("similar", markers).unwrap();
-    assert_eq!(spared_by_id(&node), 0);
+    // Peers look for the series alone.
+    let listed = ["p", &part(2), "similar"].map(survivor_marker);
+    assert_eq!(survivors(&node, "similar"), listed.into());
 
-    node.report([]);
-    assert_eq!(spared_by_id(&node), 2);
-    let versions = node.versions();
-    node.report([]);
-    assert_eq!(node.versions(), versions);
+    receive_parts(&node, &[9]);
+    assert_shows(&node, &[2]);
+}
+
+#[test]
+fn a_survivor_that_is_listed_without_its_series_can_be_continued() {
+    let node = Node::new(true);
+    receive_parts(&node, &[2]);
+    remove_similar(&node);
+    let series = [survivor_marker("p")];
+    assert!(node.tombstones.retract("similar", series).unwrap());
+
+    receive_parts(&node, &[9]);
+    assert_shows(&node, &[2]);
+}
+
+#[test]
+fn a_removed_series_is_no_survivor_of_its_own_removal() {
+    for stored in [&[0][..], &[0, 1], &[2], &[2, 3]] {
+        let node = Node::new(true);
+        receive_parts(&node, stored);
+        assert!(node.space.remove("p").unwrap());
+
+        receive_parts(&node, &[4]);
+        assert_shows(&node, &NONE);
+    }
+}
+
+#[test]
+fn a_series_that_survived_the_removal_of_one_part_can_be_continued() {
+    for stored in [[0, 2], [1, 2], [2, 3]] {
+        let node = Node::new(true);
+        receive_parts(&node, &stored);
+        assert!(node.space.remove(part(2)).unwrap());
+
+        receive_parts(&node, &[9]);
+        assert_shows(&node, &[2]);
+    }
+}
+
+/// A continuation survives its first pattern if it arrives just before the removal is written.
+#[test]
+fn a_continuation_that_survived_its_first_pattern_can_be_continued() {
+    let node = Node::new(true);
+    receive_parts(&node, &[0]);
+    assert!(node.space.remove("p").unwrap());
+    let survivor = [survivor_marker(&part(1))];
+    node.tombstones.cite("p", survivor).unwrap();
+
+    receive_parts(&node, &[1, 9]);
+    assert_shows(&node, &[2]);
 }
 
 #[test]
@@ -156,7 +231,6 @@ fn a_pattern_that_survived_a_removal_can_be_continued() {
     remove_similar(&node);
 
     node.report([rain("q", 0..2)]);
-    assert_eq!(spared_by_id(&node), 3);
     node.report([]);
     assert_eq!(node.beliefs(), [PART + 2]);
 }

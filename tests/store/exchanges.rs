@@ -1,4 +1,5 @@
 //! An exchanger that skips unchanged spaces does all that an exchange of every space would do.
+//! Also covers the unauthenticated announcements of keys that folders can hold.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use consilience::exchange::{Exchanged, Exchanger};
 use consilience::testing::finish_erasures;
-use consilience::{Error, Observation, Store};
+use consilience::{Error, Observation, SharedKey, Store};
 use fastrand::Rng;
 
 use crate::support::seeds;
@@ -117,4 +118,63 @@ fn a_full_exchange_finds_nothing_that_the_partial_ones_have_missed() {
             assert_eq!(partial.problems, full.problems);
         }
     }
+}
+
+/// Returns the names in `folder` other than those of data and of authenticated announcements.
+fn other_names(folder: &Path) -> Vec<String> {
+    let names = files(folder).into_iter();
+    let names = names.map(|path| path.file_name().unwrap().to_str().unwrap().to_owned());
+    names
+        .filter(|name| !name.starts_with("gen-") && !name.ends_with(".consilience"))
+        .collect()
+}
+
+/// Asserts that the empty file `name` keeps a new write out of `folder` for as long as it exists.
+fn assert_pauses(node: &mut Node, folder: &Path, name: &str) {
+    fs::write(folder.join(name), "").unwrap();
+    node.store.space("s").unwrap().cite("p", [name]).unwrap();
+    let before = files(folder);
+    let outcome = node.exchanger.run().unwrap();
+    assert!(outcome.has_outdated_key);
+    assert!(outcome.problems[0].contains(name), "{outcome:?}");
+    assert_eq!(files(folder), before);
+
+    fs::remove_file(folder.join(name)).unwrap();
+    assert_eq!(node.exchanger.run().unwrap().written, 1);
+}
+
+#[test]
+fn an_unauthenticated_announcement_of_a_shared_key_is_honoured_but_not_written() {
+    let [home, root] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let store = Store::open(&home).unwrap();
+    let key = SharedKey::generate("team").unwrap().rotated("bob").unwrap();
+    store.cluster().merge_shared_key(&key).unwrap();
+    let exchanger = Exchanger::new(&store, root.path(), None, None).unwrap();
+    let mut node = Node { store, exchanger };
+    node.exchanger.run().unwrap();
+    let folder = root.path().join(format!("shared-{}", key.id()));
+    assert_eq!(other_names(&folder), [""; 0]);
+
+    // The announcement of a key that the store has replaced pauses nothing.
+    fs::write(folder.join("key-0-0123456789abcdef"), "").unwrap();
+    assert_pauses(&mut node, &folder, "key-1-0123456789abcdef");
+    assert_pauses(&mut node, &folder, "key-2-0123456789abcdef");
+}
+
+#[test]
+fn an_unauthenticated_announcement_of_a_replaced_key_is_honoured_but_not_written() {
+    let [keys, folder] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [_, mut node] = [0, 1].map(|generation: u32| {
+        let key = keys.path().join(generation.to_string());
+        fs::write(&key, format!("{:024x}{generation:08x}{:032x}", 7, 7)).unwrap();
+        let store = Store::in_memory().unwrap();
+        let mut exchanger = Exchanger::new(&store, folder.path(), Some(&key), None).unwrap();
+        exchanger.set_atomic();
+        exchanger.run().unwrap();
+        Node { store, exchanger }
+    });
+    assert_eq!(other_names(folder.path()), [""; 0]);
+
+    let id = u64::from_be_bytes(node.exchanger.key_id());
+    assert_pauses(&mut node, folder.path(), &format!("replaced-{id:016x}"));
 }

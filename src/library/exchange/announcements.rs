@@ -61,8 +61,10 @@ pub fn announce(folder: &Folder, scan: &Scan) -> io::Result<Standing> {
         return Ok(Standing::Foreign);
     }
 
-    create(folder, &key.announcement_name());
-    let unauthenticated = announce_to_earlier_versions(folder, &names, &replaced);
+    // The announcement may exist. A folder that cannot be written can still be read, and the
+    // exchange reports it when there is something to send.
+    let _ = File::create_new(folder.path.join(key.announcement_name()));
+    let unauthenticated = unauthenticated_rival(folder, &names);
     if let Some(store) = key_file.store() {
         key.save_rivals(store, &announcements)?;
     }
@@ -80,8 +82,8 @@ pub fn announce(folder: &Folder, scan: &Scan) -> io::Result<Standing> {
     } else if let Some(name) = rival.map(|rival| &rival.name).or(unauthenticated) {
         format!("use an empty remote, because the file {name} pauses this one")
     } else {
-        // Rotations by earlier versions changed the family, so any former key may hold erased data.
-        // A cluster that still uses such a key gets no announcement, and writes its files again.
+        // The files of any former key may hold erased data, because some recorded rotations changed
+        // the family. A cluster that still uses such a key is not stopped, and writes them again.
         replaced.extend(former.iter().map(|former| former.naming.id));
         return Ok(Standing::Newest(replaced));
     };
@@ -92,24 +94,17 @@ pub fn announce(folder: &Folder, scan: &Scan) -> io::Result<Standing> {
     )))
 }
 
-/// Writes the unauthenticated announcements that earlier versions read, and returns one of `names`
-/// that pauses the current key.
+/// Returns an unauthenticated announcement among `names` that pauses the current key. No exchange
+/// writes these files, but a stored one may be a folder's only sign that its key was replaced.
 ///
-/// A shared store announces its key as `key-GENERATION-FINGERPRINT`. Other stores leave
-/// `replaced-KEYID` for each replaced key, but only in an atomic folder.
-fn announce_to_earlier_versions<'a>(
-    folder: &Folder,
-    names: &'a [String],
-    replaced: &BTreeSet<KeyId>,
-) -> Option<&'a String> {
+/// The folder of a shared store can have `key-GENERATION-FINGERPRINT` for each key that was used.
+/// Any other atomic folder can have `replaced-KEYID` for each key that was replaced.
+fn unauthenticated_rival<'a>(folder: &Folder, names: &'a [String]) -> Option<&'a String> {
     if folder.key_file.is_shared() {
         let key = folder.key_file.key();
         let fingerprint = blake3::derive_key("consilience 2 exchange: marker", &key.bytes);
         let fingerprint = blake3::Hash::from(fingerprint).to_hex();
         let own = format!("key-{}-{}", key.generation, &fingerprint[..16]);
-        if key.generation > 0 {
-            create(folder, &own);
-        }
 
         let generation_of = |name: &str| {
             let (generation, rest) = name.strip_prefix("key-")?.split_once('-')?;
@@ -120,20 +115,9 @@ fn announce_to_earlier_versions<'a>(
             .iter()
             .find(|name| **name != own && generation_of(name) >= Some(key.generation))
     } else if folder.is_atomic {
-        let name_of = |id| format!("replaced-{:016x}", u64::from_be_bytes(id));
-        for id in replaced {
-            create(folder, &name_of(*id));
-        }
-
-        let own = name_of(folder.key_id());
+        let own = format!("replaced-{:016x}", u64::from_be_bytes(folder.key_id()));
         names.iter().find(|name| **name == own)
     } else {
         None
     }
-}
-
-fn create(folder: &Folder, name: &str) {
-    // The announcement may exist. A folder that cannot be written can still be read, and the
-    // exchange reports it when there is something to send.
-    let _ = File::create_new(folder.path.join(name));
 }

@@ -188,10 +188,9 @@ impl Exchanger {
     }
 
     /// Declares that the folder is a saved remote, which gets the spaces that `policy` sends to
-    /// remotes. Fails if the running node is too old to report its spaces.
+    /// remotes.
     #[doc(hidden)]
     pub fn set_remote_policy(&mut self, policy: SpacePolicy) -> Result<()> {
-        policy.check_known()?;
         if !matches!(&self.remote_policy, Some(old) if old.has_rules_of(&policy)) {
             self.clear_caches();
         }
@@ -639,21 +638,7 @@ impl Exchanger {
         if requests.is_empty() {
             return Ok(Vec::new());
         }
-        match self.store.call(&Call::erasure_progress()) {
-            // A process of an older version has the store open, and only erases when it is told to.
-            Err(error) if error.is_unsupported() => {
-                let is_complete = !self.store.erase_due()?;
-                let progress = requests.iter().map(|request| Progress {
-                    id: request.id.clone(),
-                    is_complete,
-                    has_found: true,
-                });
-                let mut progress: Vec<_> = progress.collect();
-                progress.sort_by(|a, b| a.id.cmp(&b.id));
-                Ok(progress)
-            }
-            result => result,
-        }
+        self.store.call(&Call::erasure_progress())
     }
 
     /// Looks for files written by a clone of this store. If this store must take a new identity,

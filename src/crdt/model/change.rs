@@ -35,8 +35,7 @@ pub enum Change {
     /// by engines.
     Undo(PatternId, BTreeSet<Dot>),
     /// Adds episodes under a new dot, even those that the pattern cites, so that they survive a
-    /// concurrent removal. Earlier versions cannot decode this variant, so it has a call of its
-    /// own.
+    /// concurrent removal.
     #[serde(rename = "Add")]
     CiteAgain(PatternId, BTreeSet<EpisodeId>),
 }

@@ -10,8 +10,7 @@ use consilience_crdt::model::{Digest, Part, PatternId, SpaceName};
 
 use crate::writer::{Cursor, Result, Writer, lock};
 
-/// How many unused ids a search tries after the last known part. A damaged part cannot be listed,
-/// and a lock holder of an earlier version lists none.
+/// How many unused ids a search tries after the last known part. A damaged part cannot be listed.
 const UNLISTED_GAP_MAX: usize = 32;
 /// The number of series that one job of the writer thread looks up.
 const BATCH_SIZE: usize = 1024;

@@ -140,28 +140,3 @@ impl Run<'_> {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{EpisodeId, Observation, Store};
-
-    #[test]
-    fn an_episode_is_retracted_again_if_the_process_does_not_list_manual_episodes() {
-        let space = Store::in_memory().unwrap().space("s").unwrap();
-        let _feed = space.feed("engine").unwrap();
-        space
-            .observe(Observation::new("p").episodes(["1", "2"]))
-            .unwrap();
-        space.retract("p", ["1"]).unwrap();
-
-        let readded = BTreeSet::from([EpisodeId::new("1").unwrap()]);
-        let mut pattern = space.get("p").unwrap().unwrap();
-        pattern.episodes.extend(readded.clone());
-        assert!(pattern.sources.has_manual_writes && pattern.sources.manual_episodes.is_none());
-
-        let related = Related::from([(0, vec![pattern.into()])]);
-        let changes = space.tombstone_index().unwrap().retractions(&related);
-        assert!(matches!(&changes[..], [Change::Retract(_, episodes)] if *episodes == readded));
-    }
-}

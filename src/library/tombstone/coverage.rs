@@ -156,14 +156,7 @@ impl Entry {
     }
 
     /// Returns the retracted episodes that engines have added to a related pattern.
-    fn readded(&self, pattern: &Pattern) -> BTreeSet<EpisodeId> {
-        let mut episodes = self.retracted_in(pattern);
-        episodes.retain(|episode| !pattern.sources.is_cited_manually(episode));
-        episodes
-    }
-
-    /// Returns the retracted episodes that a related pattern cites, whoever added them.
-    pub(super) fn retracted_in(&self, pattern: &Pattern) -> BTreeSet<EpisodeId> {
+    pub(super) fn readded(&self, pattern: &Pattern) -> BTreeSet<EpisodeId> {
         let record = &self.record;
         if record.retracted.is_empty() {
             return BTreeSet::new();
@@ -173,6 +166,7 @@ impl Entry {
             .episodes
             .iter()
             .filter(|episode| record.is_retracted(episode) && !self.exempts(&pattern.id, episode))
+            .filter(|episode| !pattern.sources.is_cited_manually(episode))
             .cloned()
             .collect()
     }

@@ -20,12 +20,7 @@ impl TombstoneIndex {
         let mut changes = Vec::new();
         for (index, patterns) in related {
             for pattern in patterns {
-                // An older process does not say which episodes are manual. Including them is safe,
-                // because a feed only retracts from the entries of engines.
-                let mut readded = self.all()[*index].retracted_in(pattern);
-                if let Some(manual) = &pattern.sources.manual_episodes {
-                    readded.retain(|episode| !manual.contains(episode));
-                }
+                let readded = self.all()[*index].readded(pattern);
                 if !readded.is_empty() {
                     changes.push(Change::Retract(pattern.id.clone(), readded));
                 }

@@ -27,8 +27,7 @@ impl Pattern {
     ///
     /// The list is in the order of [`Field`](super::value::Field), and a value that the pattern
     /// shows precedes its rivals. A belief lists each field of the member from which it takes that
-    /// field. If an earlier version has the store open, only the texts and the opinions are
-    /// complete.
+    /// field.
     pub fn values(&self) -> Vec<WrittenValue> {
         let mut writes = Vec::new();
         for opinion in &self.sources.opinions {

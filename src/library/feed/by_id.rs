@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use consilience_crdt::model::codec::{digest, encode};
 use consilience_crdt::model::{
-    self, Change, EPISODES_MAX, Embedding, EpisodeId, Label, NewDescription, Pattern, PatternId,
+    self, Change, EPISODES_MAX, EpisodeId, Label, NewDescription, Pattern, PatternId,
     drop_excess_episodes, large_episodes, without_opinion,
 };
 
@@ -123,8 +123,6 @@ impl Run<'_> {
 
         let digests = NewDescription {
             label: Some(Label::new(&format!("{description} {opinion}"))?),
-            // A placeholder: a label without an embedding would require disk format 2.
-            embedding: Some(Embedding::f32(&[0.0])?),
             ..NewDescription::default()
         };
         let available = REPORTED_MAX.saturating_sub(recorded);

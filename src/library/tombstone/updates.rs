@@ -281,18 +281,12 @@ pub fn markers<'a, Id: AsRef<str> + 'a>(
 /// Returns the updates that mark the pattern of a tombstone as restored, even if the tombstone is
 /// full. Empty if it is not active. `nonce` is a random number.
 pub fn deactivate(tombstone: &Pattern, nonce: u64) -> Vec<Change> {
-    let record = Tombstone::read(tombstone);
-    if !record.is_active() {
+    if !Tombstone::read(tombstone).is_active() {
         return Vec::new();
     }
 
     let mut updates = Vec::from_iter(free_capacity(tombstone, 1));
     updates.extend(restored(&tombstone.id, nonce));
-    if record.is_forever {
-        // An earlier version would carry the marker over to its next removal.
-        let marker = to_episodes([Marker::Forever]).collect();
-        updates.push(Change::Retract(tombstone.id.clone(), marker));
-    }
     updates
 }
 

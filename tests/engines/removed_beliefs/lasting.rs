@@ -230,16 +230,6 @@ fn a_space_that_is_added_again_waits_for_its_tombstones_unless_it_was_forced() {
 }
 
 #[test]
-fn a_restore_leaves_no_marker_that_makes_the_next_removal_last_forever() {
-    with_both_feeds(|node, _| {
-        node.space.trash().remove_forever(["p"]).unwrap();
-        assert_eq!(node.space.trash().restore("p"), Ok(true));
-        let markers = node.tombstones.get("p").unwrap().unwrap().episodes;
-        assert!(markers.iter().all(|marker| marker.as_str() != "\0forever"));
-    });
-}
-
-#[test]
 fn each_episode_is_judged_by_its_own_time() {
     with_both_feeds(|node, id| {
         node.space.remove("p").unwrap();

@@ -10,8 +10,8 @@
 mod by_id;
 mod by_meaning;
 mod cached;
-mod compat;
 mod erasures;
+mod event_episodes;
 mod handle;
 mod matches;
 mod overlay;

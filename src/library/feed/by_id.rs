@@ -13,7 +13,7 @@ use consilience_crdt::model::{
     drop_excess_episodes, large_episodes, without_opinion,
 };
 
-use super::compat::parse_event_episode;
+use super::event_episodes::parse_event_episode;
 use super::run::{BATCH_SIZE, Run};
 use crate::store::{Observation, Space, timestamped};
 use crate::tombstone::{Admission, EpisodeTimes, Related};

@@ -99,7 +99,7 @@ impl Feed {
         })
     }
 
-    /// Creates the missing spaces, and migrates what earlier versions have written to them.
+    /// Creates the missing spaces, and converts the records that list events as episodes.
     fn create_spaces(&self) -> Result<()> {
         let Spaces {
             patterns,
@@ -109,7 +109,7 @@ impl Feed {
         for space in [patterns, reported, tombstones] {
             space.store.space(&space.name)?;
         }
-        self.spaces.migrate_writes_of_earlier_versions()
+        self.spaces.convert_event_episodes()
     }
 
     /// Matches reported patterns by embedding instead of by id, for engines whose ids are not

@@ -1,5 +1,5 @@
-//! Migrates what the feeds of earlier versions wrote. They did not use engine actors, so their
-//! writes would otherwise count as manual.
+//! Converts the stored records of a feed that list its events as episodes. Those events have no
+//! engine actor, so their writes would count as manual unless the feed wrote them again.
 
 use consilience_crdt::model::{
     Change, Dot, Embedding, EpisodeId, NewDescription, Pattern, without_opinion,
@@ -11,14 +11,14 @@ use crate::store::timestamped;
 use crate::tombstone::retracted;
 use crate::writer::Result;
 
-/// The prefix of the episodes in which earlier versions recorded the events of a feed.
+/// The prefix of the episodes in which a feed's record names an event.
 const EVENT_PREFIX: &str = "\0event-";
 
 impl Spaces {
-    /// Rewrites the data that earlier versions wrote for this feed, if there is any.
-    pub fn migrate_writes_of_earlier_versions(&self) -> Result<()> {
-        // Only earlier versions record events as episodes.
-        let is_from_earlier_version = |previous: &Pattern| {
+    /// If the records of this feed have event episodes, undoes those events and repeats their
+    /// writes as an engine.
+    pub fn convert_event_episodes(&self) -> Result<()> {
+        let has_event_episodes = |previous: &Pattern| {
             previous
                 .episodes
                 .iter()
@@ -29,7 +29,7 @@ impl Spaces {
             .iter()
             .next()
             .transpose()?
-            .is_some_and(|first| is_from_earlier_version(&first))
+            .is_some_and(|first| has_event_episodes(&first))
         {
             return Ok(());
         }
@@ -86,8 +86,7 @@ impl Spaces {
     }
 }
 
-/// Parses an episode in which an earlier version recorded an event. Returns `None` for ordinary
-/// episodes.
+/// Parses an episode that names an event. Returns `None` for ordinary episodes.
 pub fn parse_event_episode(episode: &EpisodeId) -> Option<Dot> {
     parse_dot(episode.as_str().strip_prefix(EVENT_PREFIX)?)
 }

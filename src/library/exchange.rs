@@ -736,8 +736,8 @@ impl Exchanger {
             return Ok(None);
         };
 
-        // Headers name a hidden space as the tombstones of another one, which earlier versions
-        // create when they read the file.
+        // Headers name a hidden space as the tombstones of another one. Folders hold the settings
+        // under the first space, and any other name would add a second set of files.
         let name = Name {
             space: first
                 .cloned()

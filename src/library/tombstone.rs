@@ -48,20 +48,20 @@
 //!    and those of a report that is about to be recorded. An old or retracted episode is never new.
 //!    Feeds do not record the episodes of another node's unconfirmed pattern.
 //! 8. The episodes of the covered patterns are not new evidence, because their author may not have
-//!    known of the removal. They only count as new if earlier versions wrote all of the tombstones,
-//!    since those versions let a pattern return without recording why.
+//!    known of the removal. They only count as new if no tombstone has the marker `tracked`, since
+//!    a pattern can have returned against such tombstones without a record of why.
 //! 9. With more new evidence than old, the candidate has [`Verdict::Returned`]. If it would take
 //!    the episodes of the covered patterns to get there, it is [`Verdict::Unconfirmed`]. Otherwise,
 //!    a tie included, it is [`Verdict::Suppressed`].
 //! 10. A candidate that would return is [`Verdict::Overruled`] if a tombstone was removed forever,
-//!     or if it needs evidence that an earlier version has recorded and that may be backlog. Such
+//!     or if it needs evidence that is recorded without `in-time-` and may be backlog. Such
 //!     evidence counts only if there are covered patterns, and the latest of their times, if they
 //!     have any, is not before the removal.
 //! 11. Evidence keeps its weight when its episode is deleted. An old episode leaves a
-//!     **placeholder**. A reported one leaves its digest, unless the removal has no time. Earlier
-//!     versions ignore these digests, so a candidate is overruled if it returns in those versions
-//!     and not in this one. What was deleted before a removal is not old evidence for it: removing
-//!     a pattern again drops the digests of new evidence from its own tombstone.
+//!     **placeholder**. A reported one leaves its digest, unless the removal has no time. A
+//!     candidate is overruled if it would return only without these digests. What was deleted
+//!     before a removal is not old evidence for it: removing a pattern again drops the digests of
+//!     new evidence from its own tombstone.
 //!
 //! Readers hide an unconfirmed, suppressed or overruled pattern, apart from a manual opinion on it,
 //! and feeds do not store such a report. They never undo an overruled pattern. A report that

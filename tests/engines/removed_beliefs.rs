@@ -389,9 +389,9 @@ fn a_write_that_races_with_the_undo_of_a_duplicate_is_hidden() {
     assert_eq!(c.space.get("r").unwrap(), None);
 }
 
-/// Earlier versions write no `tracked` marker, and do not record the evidence that ends a removal.
+/// A tombstone without `tracked` does not record the evidence that has ended its removal.
 #[test]
-fn a_tombstone_of_an_earlier_version_counts_the_episodes_of_the_pattern() {
+fn an_untracked_tombstone_counts_the_episodes_of_the_pattern() {
     for (count, is_visible) in [(9, false), (10, true)] {
         let [a, b] = [true; 2].map(Node::new);
         a.report([rain("p", 0..9)]);

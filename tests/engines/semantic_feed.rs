@@ -450,7 +450,7 @@ fn a_similar_pattern_keeps_only_the_retracted_episodes_that_it_already_cited() {
     }
 }
 
-/// Like an earlier version, a very large retraction records its survivors without their citations.
+/// A very large retraction records its survivors without their citations.
 #[test]
 fn a_survivor_keeps_its_episodes_if_a_second_retraction_records_no_citations() {
     let [user, other] = [Engine::new(), Engine::new()];

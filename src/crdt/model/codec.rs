@@ -55,7 +55,7 @@ pub struct Compression {
 }
 
 impl Compression {
-    /// The algorithm that every version supports.
+    /// The algorithm that every peer supports.
     pub const LZ4: Self = Self {
         compress: |bytes| Some(lz4_flex::block::compress(bytes)),
         decompress: |block, length| lz4_flex::block::decompress(block, length).ok(),
@@ -159,7 +159,7 @@ pub fn with_encoding<T: Serialize, R>(value: &T, read: impl FnOnce(&[u8]) -> R) 
     result
 }
 
-/// Like [`encode`], but includes field names, so that other versions can skip unknown fields.
+/// Like [`encode`], but includes field names, so that a reader can skip unknown fields.
 pub fn encode_fields<T: Serialize>(value: &T) -> Vec<u8> {
     rmp_serde::to_vec_named(value).expect("encoding to memory cannot fail")
 }

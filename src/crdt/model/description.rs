@@ -202,7 +202,7 @@ impl Serialize for Description {
             text,
             metadata,
         } = self;
-        // Omit trailing empty fields to stay byte-compatible with older formats.
+        // Omit trailing empty fields, because stored descriptions are hashed in this form.
         match (stamp, text, metadata) {
             (None, None, None) => (label, embedding, weight).serialize(serializer),
             (_, None, None) => (label, embedding, weight, stamp).serialize(serializer),
@@ -286,7 +286,7 @@ impl Serialize for NewDescription {
             text,
             metadata,
         } = self;
-        // Omit trailing empty fields to stay byte-compatible with older versions.
+        // Omit trailing empty fields, because stored events have this form.
         match (text, metadata) {
             (None, None) => (label, embedding).serialize(serializer),
             (_, None) => (label, embedding, text).serialize(serializer),

@@ -1,7 +1,7 @@
 //! Events, the unit of replication, and the entries they write.
 //!
 //! An event changes exactly one pattern. It is always encoded in the oldest format that can
-//! represent it, so older versions can read every event that uses no newer feature.
+//! represent it, because stored events have that form and decoders accept only canonical bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -170,7 +170,7 @@ pub struct Event {
 }
 
 /// The serialized form of an event. Format 1 has the first six fields. Format 2 adds `contents` and
-/// leaves `embedding` nil. Format 3 appends a nil field, so that earlier versions reject the event.
+/// leaves `embedding` nil. Format 3 appends a nil field, so the first byte tells them apart.
 #[derive(Deserialize)]
 struct Fields {
     dot: Dot,

@@ -74,7 +74,7 @@ pub struct ReplicaId(pub u64);
 const NAMED: u64 = 0x4e4d;
 /// The tag of the id that a store uses while a clone has its name.
 const YIELDED: u64 = NAMED + 1;
-/// The bits that a yielded id keeps of the named one. Earlier versions chose them at random too.
+/// The bits that a yielded id keeps of the named one. Some stored ids have random ones.
 const NAME_BITS: u64 = 0xffff_ff00_0000;
 /// The bits that tell the yielded ids of one name apart.
 const CLONE_BITS: u64 = 0xff_ffff;
@@ -371,7 +371,7 @@ impl SpaceName {
         Self(format!("{dot}{REMOVED}{digest}").into())
     }
 
-    /// Returns the name of a space that every version replicates and hides, because it looks like a
+    /// Returns the name of a space that every node replicates and hides, because it looks like a
     /// tombstone space.
     fn hidden(digest: Digest) -> Self {
         Self(format!("{REMOVED}{digest}").into())
@@ -388,8 +388,8 @@ impl SpaceName {
         ))
     }
 
-    /// Returns the name under which a dump holds private settings. A load skips them, also in
-    /// earlier versions, because the name looks like that of a membership space.
+    /// Returns the name under which a dump holds private settings. A load skips them, because the
+    /// name looks like that of a membership space.
     pub fn private_settings() -> Self {
         Self::membership_space(Digest(Default::default()))
     }

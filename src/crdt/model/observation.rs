@@ -343,7 +343,7 @@ impl Observation {
         // deliberate choice, so it does resolve the conflict.
         let is_choice = self.episodes.is_empty() && self.opinion.is_none();
         old.iter().any(|old| {
-            // Older versions gave weight 0 to manual descriptions without evidence.
+            // A stored manual description without evidence can have the weight 0.
             let weight = old.weight.max(new.weight.min(1));
             let outweighs = weight > new.weight && is_unanimous;
             let is_tied = weight == new.weight && (is_unanimous || !is_choice);

@@ -510,7 +510,7 @@ impl Meaning {
         let (are_similar, mean) = compare_embeddings(descriptions, contents);
         let lowest = descriptions.iter().filter_map(|d| d.embedding).min();
         if !are_similar {
-            // Engines write the weight 0. All versions add further evidence to the meaning with the
+            // Engines write the weight 0. All nodes add further evidence to the meaning with the
             // lowest digest, so its time must not decide.
             descriptions.sort_by_key(|d| (d.weight == 0).then_some(d.embedding != lowest));
         }

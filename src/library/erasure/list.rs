@@ -11,11 +11,10 @@
 //!   episodes have the form `ID/FIELD`.
 //!
 //! The newest [`ErasureIo::NOTICES_MAX`] requests are notices, and the others are archived. That
-//! bounds the number of patterns. Earlier versions only read notices, and withdraw their own once
-//! the nodes that they know are done.
+//! bounds the number of patterns.
 //!
-//! Every node restores this state from the requests that it holds, so a request survives its
-//! withdrawal, and follows the cluster to the new member list after a key rotation.
+//! Every node restores this state from the requests that it holds, so a request survives the
+//! removal of its notice, and follows the cluster to the new member list after a key rotation.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,8 +31,7 @@ use super::stored::{
 /// The prefix that the ids of notices and archives have in common.
 const COMMON_PREFIX: &str = "eras";
 const ARCHIVE_PREFIX: &str = "erasures-";
-/// Prefix of a notice's time, in seconds since the Unix epoch. Earlier versions ignore it. With the
-/// prefix of the local space, they would carry out an expired notice over and over.
+/// Prefix of a notice's time, in seconds since the Unix epoch.
 const SINCE: &str = "since-";
 /// Episode prefix, followed by the peer id of a node that has completed the request.
 const DONE: &str = "done-";

@@ -202,8 +202,8 @@ pub trait ErasureIo {
     /// A failure of the store.
     type Error: From<Invalid>;
 
-    /// The number of recent requests that have a pattern of their own in the member list. Earlier
-    /// versions ignore a member list of more than 4,096 patterns.
+    /// The number of recent requests that have a pattern of their own in the member list. Every
+    /// node holds that list, so the other requests share archives.
     const NOTICES_MAX: usize = 256;
 
     /// The current time, in seconds since the Unix epoch.

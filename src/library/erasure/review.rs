@@ -33,8 +33,8 @@ const STAMP: &str = "stamp-";
 const FOUND: &str = "found";
 /// Marks a request for a whole space that was completed while the space was vacant.
 const VACATED: &str = "vacated";
-/// Marks a request that an earlier version has completed.
-const DONE_BY_EARLIER_VERSION: &str = "done-here";
+/// Marks a stored request that was completed without a stamp. It is read, but never written.
+const DONE_WITHOUT_STAMP: &str = "done-here";
 
 /// The work that a due request causes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -198,7 +198,7 @@ impl Review {
             Progress {
                 id: erasure.id.clone(),
                 is_complete: request.is_complete(),
-                has_found: marks.contains(FOUND) || marks.contains(DONE_BY_EARLIER_VERSION),
+                has_found: marks.contains(FOUND) || marks.contains(DONE_WITHOUT_STAMP),
             }
         });
         progress.collect()
@@ -268,7 +268,7 @@ fn stamp<I: ErasureIo>(
     held: Vec<Held>,
     standings: &BTreeMap<SpaceName, Standings>,
 ) -> Result<Vec<Reviewed>, I::Error> {
-    // A request for a whole space is due again if an earlier version has completed it.
+    // A request for a whole space is due again if its stored stamp lacks this seed.
     let seed = |held: &Held| {
         if held.erasure.is_whole() {
             WHOLE_SPACE

@@ -18,8 +18,8 @@ pub struct Standing {
     /// The number of applied events that have, or had before a fork, a dot of the request.
     events: usize,
     is_damaged: bool,
-    /// The damaged patterns, if the request is for all. Omitting an empty list keeps the stamps of
-    /// earlier versions valid.
+    /// The damaged patterns, if the request is for all. Omitting an empty list keeps the stored
+    /// stamps valid.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     lost: Vec<Key>,
 }

@@ -4,7 +4,7 @@
 //! local space and in the member list, where other episodes are added to them. Readers ignore
 //! episodes that they do not know.
 //!
-//! Earlier versions also wrote `by-` for the requesting node in the member list, and `in-` for a
+//! Stored requests can also have `by-` for the requesting node in the member list, and `in-` for a
 //! member list that contains the request in the local space. Do not reuse these prefixes.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,7 @@ pub struct Held {
 }
 
 /// The local space that holds the requests known to this store. Its name has the form of a
-/// member list's name, so that no version of this library, however old, replicates or displays it.
+/// member list's name, so it is neither replicated nor displayed.
 pub fn space() -> SpaceName {
     SpaceName::membership_space(digest(b"consilience 1 requests to erase"))
 }

@@ -8,7 +8,7 @@
 //!   which must survive. Even if they were removed, they can still reach the log of another node.
 //!
 //! A node therefore confirms the request only if it has the same events as the requesting node, and
-//! the space is **vacant**: without patterns and tombstones. Earlier versions never confirm.
+//! the space is **vacant**: without patterns and tombstones.
 
 use consilience_crdt::model::{Change, SpaceName};
 use consilience_crdt::replica::AnyReplica;

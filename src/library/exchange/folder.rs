@@ -40,8 +40,7 @@ const UNFINISHED: (&str, &str) = ("~consilience-", ".tmp");
 /// The most files that a node reads, or lets a folder have. A space and its tombstones usually need
 /// far fewer than 16 together, because a file is merged with those of similar size.
 pub const FILES_MAX: usize = 16 * SPACES_MAX;
-/// A folder with more files is crowded. Every poll lists them all, and earlier versions read at
-/// most 16,384.
+/// A folder with more files is crowded. Every poll lists them all.
 const FILES_CROWDED: usize = 4096;
 /// The maximum size of one header, in bytes.
 const HEADER_MAX: usize = 64 * 1024 * 1024;
@@ -73,8 +72,8 @@ impl Name {
     }
 }
 
-/// The serialized header, which is the first line of a file. Older versions ignore `hashes` and the
-/// fields after it.
+/// The serialized header, which is the first line of a file. A stored header can lack `hashes` and
+/// the fields after it.
 #[derive(Serialize, Deserialize)]
 struct HeaderLine {
     #[serde(flatten)]
@@ -107,7 +106,7 @@ pub struct Writer {
     /// reboot.
     #[serde(default)]
     pub starts: Vec<Incarnation>,
-    /// The store's pseudonym. Earlier versions put it only in the file name, which is not
+    /// The store's pseudonym. A header without it leaves only the file name, which is not
     /// authenticated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
@@ -664,7 +663,7 @@ mod tests {
 
     use super::*;
 
-    /// The fields that other versions read and write.
+    /// The fields of a stored header.
     #[derive(Serialize, Deserialize)]
     struct Fields {
         space: String,

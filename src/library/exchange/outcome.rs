@@ -25,7 +25,7 @@ pub struct Exchanged {
     /// Human-readable descriptions of non-fatal problems.
     pub problems: Vec<String>,
     /// Whether files were deleted that may hold erased data, or that a replaced key decrypts.
-    /// Whoever keeps earlier versions of the folder must delete them too.
+    /// Whoever keeps a history of the folder must delete them there too.
     pub has_purged: bool,
     /// Whether another node has replaced the key, in which case nothing is exchanged. The only
     /// entry of `problems` then says what to do.

@@ -546,7 +546,7 @@ impl<F> Listed<F> {
         }
 
         let is_later = (new.header.number, other.index) > (old.header.number, self.index);
-        // Files of older versions have no hashes.
+        // Files can be equal without having the same rows, because some headers have no hashes.
         let is_equal = other.since.includes(&self.since) && self.until.includes(&other.until);
         self.since.includes(&other.since) && (!is_equal || is_later)
     }

@@ -160,7 +160,7 @@ fn description(id: &PatternId, meaning: &[f32]) -> Observation {
         pattern: id.clone(),
         episodes: BTreeSet::new(),
         description: Some(NewDescription {
-            // An embedding without a label would require disk format 2.
+            // The id is the default label of an embedding.
             label: Label::new(id.as_str()).ok(),
             embedding: Embedding::f32(meaning).ok(),
             ..NewDescription::default()

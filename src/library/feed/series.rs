@@ -111,7 +111,7 @@ impl<'a> Series<'a> {
             .take(episodes.len().div_ceil(part_episodes()))
         {
             let description = NewDescription {
-                // An embedding without a label would require disk format 2.
+                // The id is the default label of an embedding.
                 label: Label::new(id.as_str()).ok(),
                 embedding: Embedding::f32(meaning).ok(),
                 ..NewDescription::default()

@@ -7,8 +7,8 @@
 //!    there, and ignore them otherwise.
 //! 3. **Settle.** The key file and the records are brought up to date. A start repeats this step.
 //!
-//! The key and its records must change together, or a crash would look like a rollback. Earlier
-//! versions skip the first step, so a crash during their change can require `join --accept-key`.
+//! The key and its records must change together, or a crash would look like a rollback. Stored
+//! records that are ahead of the key, but not pending, therefore require `join --accept-key`.
 
 mod former;
 mod history;

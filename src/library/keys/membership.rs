@@ -2,8 +2,8 @@
 //!
 //! Every node creates keys, even that of a command which then fails. Before it does, the network
 //! therefore marks a store that has never used it, in [`PEERS`]. An invitation, a new key, a server
-//! or an authenticated connection clears the mark, and so does any earlier version that saves the
-//! file. Without a mark, the store's files show its membership.
+//! or an authenticated connection clears the mark. Without a mark, the store's files show its
+//! membership.
 
 use std::path::Path;
 use std::time::SystemTime;

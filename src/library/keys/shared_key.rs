@@ -4,8 +4,7 @@
 //! node to a key that a removed member has. A [`SharedKey`] is a grow-only set of secrets instead.
 //! `tests/simulation/member_removal.rs` models both designs.
 //!
-//! The key is stored in `cluster.key` as JSON. Earlier versions expect 64 hexadecimal digits
-//! there, so they can neither connect such a store nor create an ordinary ticket for it.
+//! The key is stored in `cluster.key` as JSON, where an ordinary key is 64 hexadecimal digits.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -22,8 +22,8 @@ use super::record::Tombstone;
 /// is a multiple of six, so that the two or three markers of a reported episode are never split.
 pub(super) const UPDATE_SIZE: usize = 8190;
 
-/// Placeholder label of a tombstone that has no real one. Omitting the label would require disk
-/// format 2.
+/// Placeholder label of a tombstone that has no real one. A description in format 1 needs a
+/// label beside its embedding.
 const PLACEHOLDER_LABEL: &str = "removed";
 
 /// The label of a tombstone, unless it is the placeholder.
@@ -165,7 +165,7 @@ pub fn observe(pattern: &Pattern, episodes: impl IntoIterator<Item = EpisodeId>)
 /// Returns the updates that add old evidence to the existing tombstone `id`, which says `record`.
 ///
 /// The evidence survives a concurrent erasure of the tombstone. On its own, it would look like a
-/// removal by an early version, so each update repeats the marker that rules this out.
+/// removal without `tracked`, so each update repeats that marker.
 pub fn cite_old_evidence(
     id: &PatternId,
     record: &Tombstone,

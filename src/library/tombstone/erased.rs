@@ -34,9 +34,9 @@ const OUTSIDE_TABLE_MAX: usize = 2;
 
 /// The erased episodes of a space.
 ///
-/// Feeds drop them from reports. If an earlier version, or a node that had not heard of the
-/// erasure, writes them anyway, readers of beliefs hide them. The patterns that showed them at the
-/// time of the erasure are exempt from that: see `exemptions.rs`.
+/// Feeds drop them from reports. If a node that had not heard of the erasure writes them anyway,
+/// readers of beliefs hide them. The patterns that showed them at the time of the erasure are
+/// exempt from that: see `exemptions.rs`.
 ///
 /// A value never changes, and shares its unchanged sentinels with the one that it was made from.
 #[derive(Clone, Default)]
@@ -329,7 +329,7 @@ impl Erased {
         while markers.peek().is_some() {
             nonce = nonce.wrapping_add(1);
             let (salt, mut size, shared) = match sentinels.next() {
-                // An earlier version has written to the sentinel, so its hints would not be used.
+                // The sentinel has an episode without a hint, so further hints would not be used.
                 Some((salt, sentinel)) if sentinel.hints.is_empty() && sentinel.has_episodes() => {
                     (salt.clone(), sentinel.size, None)
                 }
@@ -402,7 +402,7 @@ mod tests {
     }
 
     impl Sentinels {
-        /// Applies `updates`. An earlier version would have written no hints.
+        /// Applies `updates`, with or without their hints.
         fn apply(&mut self, updates: Vec<Change>, has_hints: bool) {
             let mut changed = Vec::new();
             for update in updates {

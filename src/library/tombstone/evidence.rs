@@ -10,7 +10,7 @@
 //! A node can hold a tombstone and miss a later removal. Each further removal therefore starts a
 //! numbered round, which feeds record with each episode, and earlier rounds count as old.
 //! Concurrent removals can start the same round, so a node that knows one of them reports against
-//! both. Earlier versions record no rounds, so their reports count as old after a repeated removal.
+//! both. A report that is recorded without a round counts as old after a repeated removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,7 +106,7 @@ impl TombstoneIndex {
             return Admission::All;
         };
 
-        // Earlier versions would bring the pattern back with any evidence that is recorded.
+        // No evidence counts against a removal forever, so none is recorded.
         if let Some(forever) = tombstones
             .iter()
             .map(|index| &self.all()[*index])
@@ -124,7 +124,7 @@ impl TombstoneIndex {
         let is_first = !pooled.contains(&tombstones);
         let (mut new, returns) = pooled.weigh(self, &tombstones, Candidate::Reported(&reported));
         if is_first {
-            // Earlier versions leave some of the new evidence unrecorded.
+            // New evidence can be unrecorded, as with a tombstone without `tracked`.
             new = &new | &pooled.get(self, &tombstones).new;
         }
 

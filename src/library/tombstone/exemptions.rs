@@ -29,7 +29,7 @@ struct Markers {
 
 /// The erased episodes that one pattern keeps.
 pub(super) enum Exemption<'a> {
-    /// An earlier version has exempted the pattern, without recording the episodes.
+    /// The pattern has [`Marker::Exempt`] without [`Marker::Narrowed`], so it keeps all of them.
     All,
     /// Sets of digests, with their salts.
     Only(Vec<(&'a PatternId, &'a BTreeSet<Digest>)>),
@@ -156,7 +156,7 @@ impl Exemptions {
             if self.is_exempt(&other.pattern) {
                 retract(&other.pattern, Some(&other.hidden));
             } else {
-                // An earlier version that erases a pattern leaves the markers of its episodes.
+                // Stored `shared-` markers can have outlived the exemption of their pattern.
                 retract(&other.pattern, None);
             }
         }

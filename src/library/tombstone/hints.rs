@@ -1,9 +1,9 @@
 //! Finds the sentinel of an erased episode with one hash, instead of one for each sentinel.
 //!
-//! Every sentinel has its own salt, and earlier versions rely on that. Next to an episode's marker,
-//! this version therefore writes a **hint**: a short hash of the episode under a salt that all
-//! sentinels of the space share. Nodes that write their first hints concurrently create several
-//! such salts, and go on with the lowest. Earlier versions ignore hints, and replicate them.
+//! Every sentinel has its own salt, and stored digests cannot be salted again. An episode's marker
+//! therefore comes with a **hint**: a short hash of the episode under a salt that all sentinels of
+//! the space share. Nodes that write their first hints concurrently create several such salts, and
+//! go on with the lowest. Some stored markers have no hint.
 //!
 //! A hint only says where to look, and the marker decides. A sentinel is skipped for want of a hint
 //! only if each of its episodes has one.

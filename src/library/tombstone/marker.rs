@@ -1,7 +1,7 @@
 //! How tombstones are stored: the name of their space, and the text of their markers.
 //!
-//! All of this is replicated data, so no text may change. A version that does not know a marker
-//! ignores it and replicates it.
+//! All of this is replicated data, so no text may change. A node ignores and replicates the markers
+//! that it does not know.
 
 use std::fmt;
 
@@ -27,7 +27,7 @@ pub const RETIRED_PREFIX: &str = "\0retired-";
 /// The start of every marker of [`Family::Kept`].
 pub const KEPT_PREFIX: &str = "\0kept-";
 
-/// The start of a [`placeholder`]. It is no marker, so every version counts it as old evidence.
+/// The start of a [`placeholder`]. It is no marker, so it counts as old evidence.
 const PLACEHOLDER_PREFIX: &str = "deleted-";
 
 /// The name of the tombstone space for the space `name`.
@@ -80,7 +80,7 @@ pub fn salted(salt: &impl AsRef<str>, id: &impl AsRef<str>) -> Digest {
 pub enum Marker<'a> {
     /// The pattern was removed, as opposed to some of its episodes.
     Removed,
-    /// The version that removed the pattern records all new evidence.
+    /// All new evidence is recorded. Every removal must write this marker: see rule 8.
     Tracked,
     /// The time of the removal, in milliseconds since the Unix epoch.
     RemovedAt(u64),
@@ -109,14 +109,15 @@ pub enum Marker<'a> {
         /// The episode.
         episode: Digest,
     },
-    /// The report of this episode was not dated before the removal. Earlier versions do not check.
+    /// The report of this episode was not dated before the removal. A report without this marker
+    /// may be backlog: see rule 10.
     InTime(Digest),
     /// The salted digest of an erased episode.
     Erased(Digest),
     /// The salted digest of a pattern that showed an episode when that was erased.
     Exempt(Digest),
     /// The salted digest of a pattern that is exempt only for its [`Marker::Shared`] episodes.
-    /// Earlier versions write only [`Marker::Exempt`], which alone applies to all erased episodes.
+    /// It accompanies [`Marker::Exempt`], which alone applies to all erased episodes.
     Narrowed(Digest),
     /// The salted digests of a generation of a pattern, and of an episode that the pattern showed
     /// when that was erased. See `exemptions.rs`.
@@ -192,7 +193,7 @@ pub enum Unsalted<'a> {
 }
 
 impl Unsalted<'_> {
-    /// How many markers count toward a full sentinel. Hints do not, so that earlier versions agree.
+    /// How many markers count toward a full sentinel. Hints do not.
     pub fn size(&self) -> usize {
         1 + usize::from(matches!(self, Self::Deleted(_)))
     }
@@ -406,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn every_marker_has_the_text_that_earlier_versions_wrote() {
+    fn every_marker_keeps_its_stored_text() {
         let id = id_digest(&"id");
         let round = |pattern| Marker::Round { number: 2, pattern };
         let reported_in = Marker::ReportedIn {

@@ -21,10 +21,11 @@ pub struct Tombstone {
     pub removed: BTreeSet<EpisodeId>,
     /// Whether the pattern was removed. Otherwise, only episodes were.
     pub(super) is_removed: bool,
-    /// Whether only `reported` counts as new evidence. Earlier versions do not set this.
+    /// Whether only `reported` counts as new evidence. Every removal writes the marker `tracked`,
+    /// but some stored tombstones lack it.
     pub is_tracked: bool,
-    /// The time of the latest removal, in milliseconds since the Unix epoch. Earlier versions do
-    /// not record it.
+    /// The time of the latest removal, in milliseconds since the Unix epoch. Some stored
+    /// tombstones have none.
     pub removed_at: Option<u64>,
     /// Whether only a restore brings the pattern back.
     pub is_forever: bool,
@@ -81,7 +82,7 @@ impl Tombstone {
 
     /// Reads a tombstone from its episodes.
     pub fn from_episodes(episodes: &BTreeSet<EpisodeId>) -> Self {
-        // Earlier versions write no `REMOVED` marker.
+        // Without markers, the tombstone of a pattern that had no episodes is empty.
         let mut tombstone = Self {
             is_removed: episodes.is_empty(),
             ..Self::default()
@@ -233,8 +234,8 @@ impl Tombstone {
         1 + usize::from(self.round > 0) + usize::from(self.removed_at.is_some())
     }
 
-    /// Whether `episode` is recorded as reported, by a version that has checked its time if the
-    /// removal has one.
+    /// Whether `episode` is recorded as reported, with [`Marker::InTime`] if the removal has a
+    /// time.
     pub fn is_reported_in_time(&self, episode: &EpisodeId) -> bool {
         self.reported.contains(episode)
             && (self.removed_at.is_none() || self.in_time.contains(&id_digest(episode)))

@@ -3,8 +3,6 @@
 //! Each digest is a marker of a **bucket**, a sentinel pattern that is named after the first digits
 //! of the digest. One more sentinel, the **header**, holds the salts. There are several only if
 //! nodes retired their first ids concurrently. A lookup reads the header, and one bucket per salt.
-//!
-//! Earlier versions read these sentinels as inactive tombstones, and replicate them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -67,7 +67,7 @@ pub struct Sentinel {
     pub(super) exemptions: Vec<EpisodeId>,
     /// The hints of the episodes, by their salt. Empty unless every episode has one.
     pub(super) hints: BTreeMap<u64, Vec<u32>>,
-    /// The number of markers that earlier versions know, and count toward a full sentinel.
+    /// The number of markers that count toward a full sentinel. Hints do not.
     pub(super) size: usize,
     /// The number of all markers.
     markers: usize,

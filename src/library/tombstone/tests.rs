@@ -42,7 +42,7 @@ fn stored(id: &str, cited: &str, meaning: [f32; 2]) -> Pattern {
     pattern
 }
 
-/// The tombstone of a pattern about rain, as an earlier version writes it.
+/// The tombstone of a pattern about rain, without the markers `removed` and `tracked`.
 fn untracked(id: &str, old: &str, reported: &str) -> Pattern {
     let markers: Vec<_> = reported.split_whitespace().map(Marker::Reported).collect();
     with(stored(id, old, RAIN), &markers)
@@ -136,7 +136,7 @@ fn a_report_under_another_id_must_be_similar_and_cite_old_evidence() {
 }
 
 #[test]
-fn the_episodes_of_a_stored_pattern_only_count_against_earlier_versions() {
+fn the_episodes_of_a_stored_pattern_only_count_against_an_untracked_tombstone() {
     let pattern = [stored("a", "3 4 5", RAIN)];
     assert_eq!(
         verdict(&[tombstone("a", "1 2", "")], &pattern),

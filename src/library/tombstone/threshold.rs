@@ -2,11 +2,10 @@
 //!
 //! The setting is a multi-value register, stored as marker episodes of a sentinel pattern in the
 //! tombstone space. A write adds a unique marker and retracts the markers that it has seen, so only
-//! concurrent values coexist, and readers take the highest. Versions that do not know the setting
-//! read the sentinel as an inactive tombstone, and replicate it like any other.
+//! concurrent values coexist, and readers take the highest.
 //!
 //! A host's default is a second such register, so the space's own setting wins even if it is
-//! concurrent. It is in the sentinel of feeds by meaning, which every version keeps in an erasure.
+//! concurrent. It is in the sentinel of feeds by meaning, which an erasure keeps.
 //!
 //! A tombstone uses the same markers for the threshold at which its survivors were recorded.
 

@@ -1,7 +1,7 @@
 //! The verdict on a candidate: rules 5 to 11 of the [parent module](super).
 //!
-//! An overruled pattern is hidden but not undone, because the engine of an earlier version would
-//! write it again in every run.
+//! An overruled pattern is hidden but not undone, because it may be stored data that had returned
+//! under the markers that its author counted.
 
 use std::collections::BTreeSet;
 
@@ -65,8 +65,8 @@ pub enum Verdict {
     Unconfirmed,
     /// There is too little new evidence, even with the episodes of the stored patterns.
     Suppressed,
-    /// Earlier versions let the candidate return, because they do not count the marker that rules
-    /// this out. If a feed undid the pattern, they would write it again.
+    /// The named evidence lets the candidate return, but a removal forever, a possible backlog or
+    /// deleted evidence rules this out. A feed leaves such a pattern stored.
     Overruled,
 }
 
@@ -199,17 +199,16 @@ pub fn judge<'a>(
         new.extend(cited.clone());
     }
 
-    // Rules 9 and 11. Earlier versions count no deleted reports.
+    // Rules 9 and 11. What returns only without the deleted reports is overruled below.
     let mut deleted = match scope {
         Scope::All => DeletedEvidence::of(&covers),
         Scope::Among(_) => DeletedEvidence::default(),
     };
-    let returns_in_any_version =
-        |new| deleted.outweighs_with(new, old.len()) || outweighs(new, old.len());
+    let may_return = |new| deleted.outweighs_with(new, old.len()) || outweighs(new, old.len());
     let unconfirmed = cited.filter(|episode| !new.contains(*episode));
-    let mut verdict = if returns_in_any_version(new.len()) {
+    let mut verdict = if may_return(new.len()) {
         Verdict::Returned
-    } else if returns_in_any_version(new.len() + unconfirmed.collect::<BTreeSet<_>>().len()) {
+    } else if may_return(new.len() + unconfirmed.collect::<BTreeSet<_>>().len()) {
         Verdict::Unconfirmed
     } else {
         Verdict::Suppressed

@@ -126,9 +126,9 @@ fn a_renamed_file_does_not_make_a_store_take_itself_for_a_copy() {
     assert_eq!(replica(), before);
 }
 
-/// Replaces the key with one of another family, as earlier versions did. Their line in
-/// `former-keys` ended with `suffix`.
-fn replace_key_as_before(machine: &Machine, suffix: &str) {
+/// Replaces the key with one of another family, and records that in `former-keys` alone, in a line
+/// that ends with `suffix`.
+fn rotate_to_another_family(machine: &Machine, suffix: &str) {
     let derive = |context| blake3::Hash::from(blake3::derive_key(context, &machine.key()));
     let id = derive("consilience 1 exchange: which key").to_hex();
     let secret = derive("consilience 1 exchange: nodes");
@@ -139,7 +139,7 @@ fn replace_key_as_before(machine: &Machine, suffix: &str) {
 
 #[test]
 #[ignore = "slow, but part of .ci/run"]
-fn an_erasure_deletes_the_files_from_before_a_rotation_by_an_earlier_version() {
+fn an_erasure_deletes_the_files_from_before_a_rotation_to_another_family() {
     let world = World::new();
     let laptop = world.laptop();
     let [desktop, lost] = ["desktop", "lost"].map(|name| world.paired_with(&laptop, name));
@@ -147,7 +147,7 @@ fn an_erasure_deletes_the_files_from_before_a_rotation_by_an_earlier_version() {
     lost.ok("sync");
     desktop.ok("sync");
     for (machine, suffix) in [(&laptop, ""), (&desktop, " adopted")] {
-        replace_key_as_before(machine, suffix);
+        rotate_to_another_family(machine, suffix);
         machine.ok("sync");
     }
 
@@ -159,11 +159,11 @@ fn an_erasure_deletes_the_files_from_before_a_rotation_by_an_earlier_version() {
 }
 
 #[test]
-fn a_key_that_an_earlier_version_has_rotated_is_refused_until_the_store_leaves() {
+fn a_key_that_was_rotated_to_another_family_is_refused_until_the_store_leaves() {
     let world = World::new();
     let laptop = world.laptop();
     let lost = world.paired_with(&laptop, "lost");
-    replace_key_as_before(&laptop, "");
+    rotate_to_another_family(&laptop, "");
 
     let join = format!("join --replace {} --yes", lost.ticket("invite"));
     laptop.says(14, &join, "newer key");

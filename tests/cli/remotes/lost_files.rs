@@ -87,7 +87,7 @@ fn an_older_binding_sends_nothing_to_the_team() {
 }
 
 #[test]
-fn settings_of_an_earlier_version_are_missed_once_they_have_been_read() {
+fn settings_without_a_checksum_are_missed_once_they_have_been_read() {
     let world = World::new();
     let laptop = world.machine("laptop");
     laptop.ok("cite tea chat");
@@ -123,7 +123,7 @@ fn the_replicated_list_restores_the_attached_memories() {
 }
 
 #[test]
-fn neither_a_crash_nor_an_earlier_version_causes_false_damage() {
+fn neither_a_crash_nor_a_list_without_a_checksum_causes_false_damage() {
     let world = World::new();
     let (laptop, _) = with_folder(&world);
     let state = || (read(&laptop, LIST), json(&read(&laptop, LIST_CHECKSUM)));
@@ -136,7 +136,7 @@ fn neither_a_crash_nor_an_earlier_version_causes_false_damage() {
         (old.as_str(), both.as_str()),
         (new.as_str(), both.as_str()),
         (new.as_str(), ""),
-        // Earlier versions write no final newline, and leave the checksum as it is.
+        // A stored list without a final newline has no checksum of its own.
         (new.trim_end(), &old_hashes.to_string()),
     ] {
         write(&laptop, LIST, list);

@@ -23,16 +23,16 @@ fn with_both_feeds(test: fn(&Node, &str)) {
     }
 }
 
-/// Stores a report as an earlier version does: with its evidence, but ignoring the newer markers.
-fn return_on_earlier_version(node: &Node, report: Observation, episodes: Range<usize>) {
+/// Stores a report whatever the tombstones say, and records its evidence without `in-time-`.
+fn return_unchecked(node: &Node, report: Observation, episodes: Range<usize>) {
     if node.tombstones.get("p").unwrap().is_some() {
         node.tombstones
             .cite("p", episodes.map(|episode| format!("\0held-{episode}")))
             .unwrap();
     }
-    let earlier = Node::new(false);
-    earlier.report([report]);
-    pull(&node.space, &earlier.space);
+    let other = Node::new(false);
+    other.report([report]);
+    pull(&node.space, &other.space);
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn feeds_never_store_erased_episodes_again() {
 }
 
 #[test]
-fn what_an_earlier_version_brings_back_is_hidden_but_not_undone() {
+fn an_overruled_return_is_hidden_but_not_undone() {
     for (is_by_meaning, id) in [(true, "q"), (false, "p")] {
         for removal in ["backlog", "forever", "erasure"] {
             let node = Node::new(is_by_meaning);
@@ -162,7 +162,7 @@ fn what_an_earlier_version_brings_back_is_hidden_but_not_undone() {
                     .erase(["p"], Duration::ZERO)
                     .map(|_| rain(id, 0..3)),
             };
-            return_on_earlier_version(&node, report.unwrap(), 3..9);
+            return_unchecked(&node, report.unwrap(), 3..9);
 
             let [before, _] = node.versions();
             for _ in 0..2 {
@@ -175,10 +175,10 @@ fn what_an_earlier_version_brings_back_is_hidden_but_not_undone() {
 }
 
 #[test]
-fn an_earlier_version_can_bring_a_belief_back_with_new_episodes() {
+fn evidence_without_a_time_check_brings_back_a_belief_that_is_recent() {
     with_both_feeds(|node, id| {
         node.space.remove("p").unwrap();
-        return_on_earlier_version(node, rain(id, 3..9), 3..9);
+        return_unchecked(node, rain(id, 3..9), 3..9);
         assert_eq!(node.beliefs(), [6]);
     });
 }

@@ -36,7 +36,7 @@ impl Node {
         }
     }
 
-    /// Imitates an earlier version, which writes fewer kinds of markers.
+    /// Imitates stored sentinels that lack one kind of marker.
     fn delete_markers(&self, kind: &str) {
         for sentinel in self.tombstones.snapshot().unwrap().values() {
             let mut markers = sentinel.episodes.clone();
@@ -109,7 +109,7 @@ fn erasing_a_pattern_does_not_reveal_its_retracted_episode_in_a_copy() {
 }
 
 #[test]
-fn the_exemption_of_an_earlier_version_holds_and_the_next_erasure_narrows_it() {
+fn an_exemption_without_episodes_holds_and_the_next_erasure_narrows_it() {
     let node = Node::new(true);
     node.report([
         citing("rain", [1]),
@@ -127,7 +127,7 @@ fn the_exemption_of_an_earlier_version_holds_and_the_next_erasure_narrows_it() {
 }
 
 #[test]
-fn an_exemption_that_an_earlier_version_has_ended_does_not_return_with_the_next_one() {
+fn the_leftovers_of_an_ended_exemption_do_not_return_with_the_next_one() {
     let node = Node::new(true);
     node.report([
         citing("rain", [1]),

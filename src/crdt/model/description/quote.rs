@@ -1,7 +1,7 @@
 //! Quotes: texts that belong to an episode, and disappear with it.
 //!
 //! The last line of a quote names the episode, as a JSON string between `⟦` and `⟧`. Because it is
-//! part of the text, that line survives the trash, backups and earlier versions.
+//! part of the text, that line survives the trash and backups.
 
 const START: &str = "\n⟦";
 const END: char = '⟧';

@@ -47,7 +47,7 @@ impl SpaceErasure {
     }
 }
 
-/// The name of the space. Every version hides the tombstone space of a local space.
+/// The name of the space. The tombstone space of a local space is hidden.
 fn records() -> Result<SpaceName> {
     Ok(space_of(&SpaceName::new(".feed/erasures")?))
 }

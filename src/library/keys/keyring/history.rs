@@ -1,8 +1,7 @@
 //! Records which cluster keys a store has used, and whether it has left its cluster.
 //!
 //! A configuration outlives a rotation and a `leave`, and would undo them at the next start without
-//! this record. It cannot be part of `former-keys`, which earlier versions delete when they leave,
-//! and rewrite without the lines that they do not know.
+//! this record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::keys::key_family::FamilyKey;
 
-/// The content of `key-history.json`. Keys appear only as fingerprints. Earlier versions know the
-/// first three fields, and drop the others when they rewrite the file.
+/// The content of `key-history.json`. Keys appear only as fingerprints. A stored file can have only
+/// the first three fields.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct History {
@@ -33,7 +32,8 @@ pub struct History {
     pub to_overwrite_path: Option<String>,
     /// The key that the operator allows a key file to bring in, until the key next changes.
     pub accepted: Option<String>,
-    /// The last key that has reached the store's own file. Earlier versions record a key before.
+    /// The last key that has reached the store's own file. In a history without this field, the
+    /// last of `used` may never have got there.
     pub in_store: Option<String>,
     pub pending: Option<Box<Pending>>,
 }

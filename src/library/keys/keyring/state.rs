@@ -89,7 +89,7 @@ impl State {
         let Some(own) = own.filter(|own| *own != key) else {
             return Ok(());
         };
-        // The keys themselves do not show the rotations of earlier versions.
+        // Only `former-keys` shows a rotation that has changed the family.
         if own.succeeds(key) || former.is_some_and(|former| former.is_of_family) {
             Err(Refusal::Replaced)
         } else if is_start && self.is_foreign(own) {
@@ -257,7 +257,7 @@ impl State {
             _ if history.configured.contains(&family_fingerprint(stored)) => false,
             Some(KeyFileUse::Override) | None => false,
             Some(KeyFileUse::ReadWrite) => history.is_current(stored),
-            // Earlier versions keep no history.
+            // The store has no `key-history.json` yet.
             Some(KeyFileUse::Read) if history.used.is_empty() => {
                 self.has_peers || !self.former.0.is_empty()
             }

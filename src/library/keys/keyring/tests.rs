@@ -215,7 +215,7 @@ fn an_acceptance_ends_when_the_key_changes() {
 }
 
 #[test]
-fn a_store_recovers_from_an_earlier_version_that_recorded_a_key_and_was_killed() {
+fn a_store_recovers_from_records_that_are_ahead_of_its_key() {
     for setup in SETUPS {
         let node = Node::new(setup);
         let mut state = node.keyring().state().unwrap();

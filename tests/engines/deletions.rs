@@ -162,6 +162,30 @@ fn a_belief_keeps_its_description_while_a_continuation_is_lost() {
 }
 
 #[test]
+fn an_emptied_belief_is_only_hidden_while_a_damaged_log_may_have_lost_its_continuation() {
+    let (space, _) = continued_belief();
+    let ids = space.query().ids().unwrap();
+    let continuation = ids.into_iter().find(|id| id != "rain").unwrap();
+    let first = space.get("rain").unwrap().unwrap().episodes;
+    let name = SpaceName::new("s").unwrap();
+    let writer = space.store().writer().unwrap();
+    let damage = move |replica: &mut SpaceReplica| {
+        replica.lose(replica.key(&continuation))?;
+        replica.flag_lost_entries()
+    };
+    assert!(writer.run(&name, damage).unwrap());
+
+    let maintenance = space.store().maintenance();
+    maintenance.retract_episodes("s", first).unwrap();
+    assert_eq!(space.get("rain").unwrap(), None);
+    let stored = || writer.get(&name, &pattern("rain")).unwrap();
+    assert!(stored().unwrap().embedding.is_some());
+
+    maintenance.accept_loss("s").unwrap();
+    assert!(space.is_empty().unwrap() && stored().is_none());
+}
+
+#[test]
 fn a_belief_keeps_its_description_while_a_continuation_has_episodes() {
     let (space, episodes) = continued_belief();
     let maintenance = space.store().maintenance();

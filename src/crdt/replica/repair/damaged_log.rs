@@ -96,7 +96,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.set_lost(DAMAGED_LOG, Some(lost), rows);
     }
 
-    /// The patterns that an earlier version has marked as lacking entries.
+    /// The patterns that are marked as lacking entries.
     pub(in crate::replica) fn patterns_with_lost_entries(
         &self,
     ) -> impl Iterator<Item = (&Key, &Lost)> {
@@ -107,7 +107,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Replaces the marks of [`Replica::patterns_with_lost_entries`] with the damage flag, and
     /// returns whether there were any. A marked pattern neither takes nor shares entries, so
     /// accepting its loss would delete them on all peers.
-    pub(in crate::replica) fn flag_lost_entries(&mut self) -> Result<bool> {
+    pub fn flag_lost_entries(&mut self) -> Result<bool> {
         let marked: Vec<(Key, Lost)> = self
             .patterns_with_lost_entries()
             .map(|(key, lost)| (*key, lost.clone()))
@@ -142,7 +142,7 @@ impl<S: Storage + ?Sized> Replica<S> {
                 versions: Arc::new(versions),
                 ..flag.clone()
             },
-            // This replays the record of an earlier version, which had no quarantine.
+            // Before format 5, a log can have a healthy replica's merge with a flagged peer.
             None => Lost {
                 intact: Some(Arc::new(self.versions.clone())),
                 ..self.lost_with_random_digest(None, versions)

@@ -36,6 +36,8 @@ pub struct Deletions {
     unindexed: BTreeSet<PatternId>,
     /// Whether the `unindexed` patterns need another check, which does not read their episodes.
     has_stale_unindexed: bool,
+    /// Whether the last check found the log damaged, so that any continuation may be missing.
+    has_damaged_log: bool,
 }
 
 /// The episodes of a queued pattern that may be deleted.
@@ -57,6 +59,7 @@ impl Deletions {
             queued: BTreeMap::new(),
             unindexed: BTreeSet::new(),
             has_stale_unindexed: false,
+            has_damaged_log: false,
         }
     }
 
@@ -101,6 +104,10 @@ impl Deletions {
     /// Queues the patterns that new deletions or new writes may have given a deleted episode.
     fn queue_changes(&mut self, writer: &Writer, search: Option<&Search>) -> Result<()> {
         self.read_sentinels(writer)?;
+        let had_damaged_log = self.has_damaged_log;
+        self.has_damaged_log = writer.has_damaged_log(&self.space);
+        self.has_stale_unindexed |= had_damaged_log && !self.has_damaged_log;
+
         if self.cursor.is_some() && !Arc::ptr_eq(&self.erased, &self.covered) {
             self.queue_for_new_deletions(writer, search)?;
         }
@@ -149,8 +156,12 @@ impl Deletions {
             }
 
             // If a continuation loses its last episodes below, the next round comes back here.
+            // So does the first round after a repair. Until then, reads hide the pattern.
             let detail = Detail::FewEpisodes;
-            if is_main && must_disappear(&pattern, &self.erased, &self.series, detail, writer)? {
+            if is_main
+                && !self.has_damaged_log
+                && must_disappear(&pattern, &self.erased, &self.series, detail, writer)?
+            {
                 writer.undo_if_without_episodes(self.space.clone(), id.clone())?;
             }
             let episodes = match suspects {

@@ -431,7 +431,7 @@ impl Node {
         self.replicas.iter_mut().try_for_each(Replica::merge_all)?;
         let cut = self.disk.lock().unwrap().seal_files()?;
         for replica in &mut self.replicas {
-            let mut rewrite = replica.begin_rewrite(cut, cut)?;
+            let mut rewrite = replica.begin_rewrite(cut)?;
             replica.select_until(&mut rewrite, cut)?;
             while replica.rewrite_next(&mut rewrite)? {}
         }

@@ -251,9 +251,10 @@ impl<S: Storage + ?Sized> Replica<S> {
             Theirs::Nothing => None,
             Theirs::Lost => return self.merge_lost(key, catch_up, rows),
             // The state was compacted away, so a replay cannot tell which entries the merge has
-            // kept. If the pattern still exists, a later snapshot in the log has them.
+            // kept. If the pattern still exists or is lost, a later snapshot in the log says so.
             Theirs::Fetched(position) if position < self.storage.log_start() => {
                 self.set_pattern(key, None, rows);
+                self.set_lost(key, None, rows);
                 return Ok(());
             }
             Theirs::Fetched(position) => {
@@ -320,8 +321,8 @@ impl<S: Storage + ?Sized> Replica<S> {
         );
     }
 
-    /// Handles a peer's damage flag, or replays an earlier version's merge of a pattern that the
-    /// peer had lost. If the peer has events that this replica is missing, the loss covers those.
+    /// Handles a peer's damage flag, or replays a stored merge of a pattern that the peer had lost.
+    /// If the peer has events that this replica is missing, the loss covers those.
     fn merge_lost(&mut self, key: Key, catch_up: &CatchUp, rows: &mut Batch) -> Result<()> {
         let is_new = !includes(&self.versions, &catch_up.versions);
         if !is_new && !self.has_lost_entries(&key) {

@@ -22,9 +22,7 @@ use super::clones::foreign;
 use super::error::{Result, unless_damaged};
 use super::rules::Rule;
 use super::state::{DAMAGED_LOG, Replica};
-use super::storage::{
-    EventHashes, Fetched, Lost, Position, Record, State, Storage, Theirs, pattern_size,
-};
+use super::storage::{EventHashes, Fetched, Lost, Position, Record, State, Storage, pattern_size};
 use crate::model::{Actor, Key, TotalSize};
 
 /// The number of event hashes that one step copies, which take about as long as a few patterns.
@@ -112,11 +110,8 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// Begins a rewrite, and selects the work of its preparation. No merge may be in progress.
     ///
-    /// Reads the log from `cut` to `end`, which must follow this replica's last record. In a shared
-    /// log, an earlier `end` saves reading what the rewrites of other replicas have just appended.
-    ///
     /// A catch-up that began before the cut has to compare the trees again, but keeps its states.
-    pub fn begin_rewrite(&mut self, cut: Position, end: Position) -> Result<Rewrite> {
+    pub fn begin_rewrite(&mut self, cut: Position) -> Result<Rewrite> {
         debug_assert!(!self.is_merging());
         let mut rewrite = self.resume_rewrite(cut, Some(Key::default()));
 
@@ -134,17 +129,6 @@ impl<S: Storage + ?Sized> Replica<S> {
         let fetched = fetched.filter(|(_, fetched)| fetched.position < cut);
         rewrite.selected.extend(fetched.map(|(key, _)| key));
 
-        // Earlier versions replay a merge whose state is gone by skipping it, which can keep
-        // removed entries. For them, such a pattern needs a snapshot even if it does not exist.
-        for record in self.records(cut, end) {
-            if let Some(Record::CatchUp(catch_up)) = record?.as_deref() {
-                for (key, theirs) in &catch_up.patterns {
-                    if matches!(theirs, Theirs::Fetched(at) if *at < cut) && !self.has(key) {
-                        rewrite.selected.insert(*key);
-                    }
-                }
-            }
-        }
         for key in &rewrite.selected {
             rewrite.unselected.remove(key);
         }
@@ -192,10 +176,8 @@ impl<S: Storage + ?Sized> Replica<S> {
                 // A damaged record may refer to any pattern.
                 return self.select_until(rewrite, rewrite.cut);
             };
-            // The merge of a fetched state may stay in the log: see `begin_rewrite`.
-            let is_fetched = matches!(*record, Record::Fetched(_));
             for key in record.referenced_keys(&self.space) {
-                if rewrite.unselected.remove(&key) || is_fetched {
+                if rewrite.unselected.remove(&key) {
                     rewrite.selected.insert(key);
                 }
             }

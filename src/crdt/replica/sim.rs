@@ -26,7 +26,7 @@ impl<S: Storage> Replica<S> {
         while cut < until {
             (_, cut) = self.read_record(cut)?;
         }
-        let mut rewrite = self.begin_rewrite(cut, self.storage.log_end())?;
+        let mut rewrite = self.begin_rewrite(cut)?;
         self.truncate_during(&mut rewrite, cut)
     }
 
@@ -50,7 +50,7 @@ impl<S: Storage> Replica<S> {
         self.merge_all()?;
         self.storage.start_file()?;
         let end = self.storage.log_end();
-        self.begin_rewrite(end, end)
+        self.begin_rewrite(end)
     }
 
     /// Runs one step of a rewrite from [`Replica::cut_log`], and returns whether work remains. The

@@ -85,9 +85,8 @@ impl WriterThread {
     pub(super) fn begin_pass(&mut self, cut: Position, origin: Origin, span: Span) -> Result<()> {
         debug_assert_eq!(lock(&self.disk).log().file_start(cut), cut);
         self.compaction.cursor = None;
-        let end = self.log_end();
         self.start_pass(cut, Stage::Preparing, origin, span, |replica| {
-            Ok(replica.begin_rewrite(cut, end)?)
+            Ok(replica.begin_rewrite(cut)?)
         })
     }
 

@@ -10,7 +10,6 @@ mod continuity;
 mod deltas;
 mod disk;
 mod drops;
-mod format;
 mod index;
 mod log;
 mod lost;
@@ -24,13 +23,13 @@ mod sim;
 mod space;
 mod starts;
 mod strays;
-mod unmarked;
+mod unknown_records;
+mod upgrade;
 
 pub use blocks::Detail;
 pub use continuity::check_log_directory;
 pub use disk::Disk;
 pub use drops::DroppedSpace;
-pub use format::{FormatScan, has_write_before_format};
 pub use index::checkpoint::Checkpoint;
 pub use index::directory::{
     SEARCH_FINGERPRINT, cache_directory, delete_outdated_search_indexes, search_index_path,
@@ -44,10 +43,11 @@ pub use index::{Batch, BlockLimits, Update, rows::is_block};
 pub use index::{Index, MemoryIndex, Visit};
 #[cfg(feature = "internals")]
 pub use log::Log;
-pub use log::files::{DROPS_FORMAT, FILE_MAX, Files, LogDirectory, TemporaryFiles};
+pub use log::files::{FILE_MAX, Files, LogDirectory, TemporaryFiles};
 pub use log::fingerprint::Fingerprint;
 pub use log::read_only::ReadOnlyFiles;
 pub use panics::PanicGuard;
 pub use reader::Reader;
 pub use sharing::lock;
 pub use space::{SpaceReplica, SpaceStorage};
+pub use unknown_records::has_unknown_records;

@@ -80,12 +80,4 @@ impl Files for CountingLog {
     fn free(&self) -> io::Result<u64> {
         self.files.free()
     }
-
-    fn format(&self) -> u32 {
-        self.files.format()
-    }
-
-    fn raise_format(&self, format: u32) -> io::Result<()> {
-        self.files.raise_format(format)
-    }
 }

@@ -257,25 +257,6 @@ fn sled_is_not_used_with_the_snapshot_file_of_a_clone() {
 }
 
 #[test]
-fn the_format_follows_a_replaced_log() {
-    let directory = tempfile::tempdir().unwrap();
-    let [desk, laptop] = ["desk", "laptop"].map(|name| directory.path().join(name));
-    open(&desk).cite("tea", ["e1"]).unwrap();
-    copy_files(&desk, &laptop, "");
-    open(&laptop)
-        .observe(Observation::new("chess").text("needs format 2"))
-        .unwrap();
-
-    copy_files(&laptop, &desk, "log");
-    assert!(open(&desk).get("chess").unwrap().is_some());
-    assert!(
-        fs::read_to_string(desk.join("FORMAT"))
-            .unwrap()
-            .contains("\nformat 2\n")
-    );
-}
-
-#[test]
 fn a_damaged_log_is_not_repaired_from_the_index_of_a_clone() {
     let directory = tempfile::tempdir().unwrap();
     let [desk, laptop] = desk_and_laptop(directory.path());
@@ -304,7 +285,7 @@ fn an_untrusted_index_still_reports_a_missing_log_file() {
         space.observe_all((0..150).map(long)).unwrap();
     }
     drop(space);
-    // As after an earlier version has opened the store.
+    // As if sled had been opened with another snapshot file.
     let index = SledIndex::open(&directory.path().join("index")).unwrap();
     index.apply(&Batch::from([([0, 1].into(), None)])).unwrap();
     index.sync().unwrap();

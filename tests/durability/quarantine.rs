@@ -419,7 +419,7 @@ fn any_peer_with_the_text_ends_an_inherited_loss_also_if_the_pattern_has_changed
     assert_eq!(kept.unwrap().text.unwrap().as_str(), "old");
 }
 
-/// Marks the entries of `kept` as lost in the node's log, as earlier versions do.
+/// Marks the entries of `kept` as lost in the node's log, as before format 5.
 fn lose_entries(node: &mut Node) {
     let key = node.replica.key(&pattern("kept"));
     node.replica.lose(key).unwrap();

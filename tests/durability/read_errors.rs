@@ -79,14 +79,6 @@ impl Files for FlakyLog {
     fn free(&self) -> io::Result<u64> {
         self.files.free()
     }
-
-    fn format(&self) -> u32 {
-        self.files.format()
-    }
-
-    fn raise_format(&self, format: u32) -> io::Result<()> {
-        self.files.raise_format(format)
-    }
 }
 
 /// Returns a log with a snapshot, events and merges, the index after each commit, and the root.

@@ -226,40 +226,6 @@ fn the_history_has_every_text() {
 }
 
 #[test]
-fn the_store_format_is_upgraded_only_when_needed() {
-    let plain = Observation::new("p")
-        .episodes(["e"])
-        .embedding("a label", &[1.0])
-        .confidence(0.5);
-    let steps = [
-        (plain, 1),
-        (Observation::new("p").episodes(["f"]), 1),
-        (Observation::new("p").label("another label"), 2),
-        (Observation::new("q").episodes(["e"]), 2),
-        (Observation::new("q").strength(0.5), 3),
-        (Observation::new("q").text("a text"), 3),
-    ];
-
-    let folder = tempfile::tempdir().unwrap();
-    for (observation, format) in steps {
-        let store = Store::open(folder.path()).unwrap();
-        store.space("s").unwrap().observe(observation).unwrap();
-        let text = std::fs::read_to_string(folder.path().join("FORMAT")).unwrap();
-        assert!(text.contains(&format!("\nformat {format}\n")), "{text}");
-    }
-
-    let peer = tempfile::tempdir().unwrap();
-    let from = Store::open(folder.path()).unwrap();
-    let to = Store::open(peer.path()).unwrap();
-    send(&from.space("s").unwrap(), &to.space("s").unwrap());
-    let text = std::fs::read_to_string(peer.path().join("FORMAT")).unwrap();
-    assert!(
-        text.contains("\nformat 3\n"),
-        "a peer has sent data that format 2 cannot express: {text}"
-    );
-}
-
-#[test]
 fn choosing_one_of_two_texts_resolves_the_conflict() {
     for chosen in ["one", "two"] {
         let [a, b] = spaces();

@@ -21,7 +21,6 @@ impl Mount {
     }
 
     /// Makes a file or directory read-only, even for root, who ignores file permissions.
-    #[allow(dead_code)] // The command-line tests do not need it.
     pub fn read_only(path: &Path) -> Self {
         mount(&["--bind", path.to_str().unwrap()], path);
         let mounted = Self(path.into());

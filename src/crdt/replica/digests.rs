@@ -8,7 +8,7 @@
 //! resumed. A pull needs the root only to detect corruption that no checksum has caught.
 //!
 //! A server that receives a root and has the same version vector always compares the roots, and its
-//! writes wait while it hashes the stale patterns. Earlier versions send a root in every pull.
+//! writes wait while it hashes the stale patterns.
 
 use std::cell::{Ref, RefCell};
 use std::collections::BTreeSet;

@@ -5,9 +5,10 @@
 //! replicate as usual. A peer that merges them lacks the same contents, but no entry. Any peer or
 //! write that has those contents restores the pattern.
 //!
-//! Only earlier versions mark a pattern that **lacks entries.** A state with the same digest
-//! restores it. Otherwise the damage flag replaces the mark before the next catch-up, because such
-//! a replica's version vector covers missing entries too. Merges handle the mark only in a replay.
+//! A log from before format 5 can mark a pattern that **lacks entries.** A state with the same
+//! digest restores it without a quarantine, so the mark is kept for as long as possible. The damage
+//! flag replaces it before the next catch-up, because the replica's version vector covers missing
+//! entries too. Merges handle the mark only in a replay.
 //!
 //! Damage is detected when a record is read. While the index is intact, a repair, a compaction or a
 //! merge marks patterns as lost, and a pull asks for a pattern only once it is marked.
@@ -33,7 +34,7 @@ use crate::model::{Content, Digest, Entries, Key, PatternId, Versions};
 pub(super) const RESTORE_MAX: usize = 1024;
 
 impl<S: Storage + ?Sized> Replica<S> {
-    /// Discards the entries of a pattern and marks it as lost, as earlier versions do.
+    /// Discards the entries of a pattern and marks it as lacking them.
     #[cfg(feature = "internals")]
     pub fn lose(&mut self, key: Key) -> Result<()> {
         self.merge_all()?;

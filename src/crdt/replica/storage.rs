@@ -99,20 +99,6 @@ impl Record {
         )
     }
 
-    /// The oldest disk format that can represent the record.
-    pub fn format(&self) -> u32 {
-        match self {
-            Self::Event { event, .. } => event.format(),
-            Self::Fetched(state)
-            | Self::Snapshot {
-                state: Some(state), ..
-            } => state.entries.format(),
-            // This includes `Contents`: the earlier `Fetched` record that references the contents
-            // has already raised the format.
-            _ => 1,
-        }
-    }
-
     /// The patterns that may depend on the record, now or during crash recovery.
     pub fn referenced_keys(&self, space: &str) -> Vec<Key> {
         match self {
@@ -506,8 +492,7 @@ pub struct Fetched {
     /// differing pattern, and [`Places`] would take three times as much memory.
     #[serde(serialize_with = "to_map", deserialize_with = "from_map")]
     pub contents: Box<[(Digest, Place)]>,
-    /// The encoded length of its id and entries, or 0 if an earlier version has fetched it. Such a
-    /// version cannot decode a row with this field, and rebuilds the index.
+    /// The encoded length of its id and entries, or 0 if the stored row has no such field.
     #[serde(default)]
     pub length: usize,
 }

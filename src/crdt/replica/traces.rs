@@ -11,7 +11,6 @@ use crate::model::codec::{content_digest, unique_dot};
 use crate::model::{Content, Digest, Dot, Entries, Entry, Key, PatternId};
 
 /// A key that stands for all patterns of a space, so that a request erases their whole history.
-/// Earlier versions rewrite their log for any request, and forward this key like any other.
 pub const ALL_PATTERNS: Key = Digest([0; 16]);
 
 /// A scan returns once it has read this many bytes of the log, so that writes can run in between.

@@ -15,7 +15,6 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind as Io, Write};
-use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -24,22 +23,13 @@ use consilience_crdt::model::codec::digest;
 use serde::{Deserialize, Serialize};
 
 use crate::platform::{self, FileInfo, Lock, LockFile, Visibility, boot_id, environment};
-use crate::storage::{
-    DROPS_FORMAT, Files, FormatScan, LogDirectory, check_log_directory, has_write_before_format,
-};
+use crate::storage::{Files, LogDirectory, check_log_directory, has_unknown_records};
 use crate::writer::{
     Error, ErrorKind, ErrorReason, Identity, Result, lock as lock_state, milliseconds, random,
 };
 
-/// The supported formats of patterns, described in `migrations/`. A store stays at format 1 until
-/// its content needs a higher one. [`DROPS_FORMAT`] can hold patterns of any of these formats.
-const FORMATS: RangeInclusive<u32> = 1..=3;
-/// Upgrading a store to this format logs a warning. The upgrade to format 2 is silent, because any
-/// pattern with a text triggers it.
-const WARNED_FORMAT: u32 = 3;
-/// The consequence of a higher format, for warnings.
-const OLDER_NODES: &str = "older nodes will stop receiving changes until they are upgraded, and \
-                           older versions cannot open the store";
+/// The disk format of every store that has been written to. `migrations/` describes the formats.
+const FORMAT: u32 = 5;
 const MAGIC: &str = "consilience store";
 /// The size of each of the two copies in `FORMAT`. A damaged sector destroys only one of them.
 const COPY_SIZE: usize = 4096;
@@ -64,9 +54,9 @@ pub struct StoreDir {
 #[derive(Clone)]
 struct State {
     identity: Identity,
-    /// The format of the patterns. It is also the format of the store, unless `has_drops` is set.
     format: u32,
-    has_drops: bool,
+    /// The line `patterns`, which only format 4 has.
+    pattern_format: Option<String>,
     incarnations: Vec<Incarnation>,
     /// The machine's boot id when the store was last opened.
     boot: String,
@@ -74,7 +64,7 @@ struct State {
 
 impl State {
     /// The state of a store that has just been given `identity`.
-    fn new(identity: Identity, format: u32) -> Self {
+    fn new(identity: Identity) -> Self {
         // Stores with one replica name share no incarnation, so their first ones order them.
         let number = if identity.replica.is_named() {
             milliseconds(environment::now()) << RANDOM_BITS | identity.log >> (64 - RANDOM_BITS)
@@ -84,8 +74,8 @@ impl State {
         let first = Incarnation { at: 0, number };
         Self {
             identity,
-            format,
-            has_drops: false,
+            format: FORMAT,
+            pattern_format: None,
             incarnations: vec![first],
             boot: boot_id(),
         }
@@ -95,7 +85,7 @@ impl State {
     /// restored. That, or a reboot, begins a new incarnation.
     fn reopened(mut self, is_in_place: bool) -> Result<Self> {
         let last_boot = std::mem::replace(&mut self.boot, boot_id());
-        // Older versions do not record the boot id.
+        // The line with the boot id is optional.
         if !is_in_place || (last_boot != self.boot && !last_boot.is_empty()) {
             // The clock may have been set back.
             let last = self.incarnations.last().map_or(0, |start| start.at + 1);
@@ -146,7 +136,7 @@ impl StoreDir {
     }
 
     /// Like [`StoreDir::open`]. Calls `on_locked` as soon as an existing store is locked, because
-    /// the whole log of a copy has to be read after that.
+    /// the log of a copy has to be checked after that.
     pub fn open_with(directory: &Path, must_exist: bool, on_locked: impl FnOnce()) -> Result<Self> {
         let context = |error: io::Error| {
             Error::from(error).context(&format!("cannot open {}", directory.display()))
@@ -191,16 +181,10 @@ impl StoreDir {
             );
         }
 
-        let mut state = match stored {
+        let state = match stored {
             Some((state, _)) => state.reopened(is_in_place)?,
-            None => State::new(Identity::new()?, *FORMATS.start()),
+            None => State::new(Identity::new()?),
         };
-        if !is_in_place && state.format < *FORMATS.end() {
-            // A copied or restored `FORMAT` can be older than the log beside it.
-            let scan = FormatScan::read(&directory.join("log")).map_err(context)?;
-            state.format = state.format.max(scan.format);
-            state.has_drops |= scan.has_drops;
-        }
 
         // The working directory may change later.
         let directory = std::path::absolute(directory).map_err(context)?;
@@ -235,24 +219,21 @@ impl StoreDir {
         lock_state(&self.state).incarnations.clone()
     }
 
-    /// The format of the patterns.
-    pub fn format(&self) -> u32 {
-        lock_state(&self.state).format
+    /// Whether [`StoreDir::upgrade_format`] has nothing to do.
+    pub fn has_current_format(&self) -> bool {
+        lock_state(&self.state).format == FORMAT
     }
 
-    /// Raises the format version. Versions that do not support it then refuse to open the store.
-    pub fn raise_format(&self, format: u32) -> io::Result<()> {
-        if format == DROPS_FORMAT {
-            if lock_state(&self.state).has_drops {
-                return Ok(());
-            }
-            return self.write(|state| state.has_drops = true);
+    /// Durably moves the store to the current format. Call it before the log is written, so that a
+    /// store which was only read can still be rolled back to.
+    pub fn upgrade_format(&self) -> io::Result<()> {
+        if self.has_current_format() {
+            return Ok(());
         }
-
-        let previous = self.format();
-        self.write(|state| state.format = format)?;
-        warn_if_raised(&self.directory, previous, format);
-        Ok(())
+        self.write(|state| {
+            state.format = FORMAT;
+            state.pattern_format = None;
+        })
     }
 
     pub fn folder(&self) -> &Path {
@@ -274,12 +255,7 @@ impl StoreDir {
 
     /// Persists a new identity and resets the list of incarnations.
     pub fn set_identity(&self, identity: Identity) -> io::Result<()> {
-        self.write(|state| {
-            *state = State {
-                has_drops: state.has_drops,
-                ..State::new(identity, state.format)
-            };
-        })
+        self.write(|state| *state = State::new(identity))
     }
 
     /// Gives `FORMAT` a new inode, so that an earlier copy of the store is recognized as a copy
@@ -308,14 +284,13 @@ fn write_format(directory: &Path, state: &State) -> io::Result<()> {
     let State {
         identity,
         format,
-        has_drops,
+        pattern_format,
         incarnations,
         boot,
     } = state;
-    let format = if *has_drops {
-        format!("{DROPS_FORMAT}\npatterns {format}")
-    } else {
-        format.to_string()
+    let format = match pattern_format {
+        Some(patterns) => format!("{format}\npatterns {patterns}"),
+        None => format.to_string(),
     };
     let Identity {
         replica: ReplicaId(replica),
@@ -342,41 +317,12 @@ fn write_format(directory: &Path, state: &State) -> io::Result<()> {
     )
 }
 
-/// Runs a write through the process that has the store open, and warns if it raises the format.
-///
-/// That process logs the same warning, but the user of this one does not see its log. The format
-/// is read from the file, because earlier versions have no call for it.
-pub fn with_format_warning<T>(directory: &Path, write: impl FnOnce() -> T) -> T {
-    let stored_format = || Some(read_format(directory).ok()??.0.format);
-    let previous = stored_format().filter(|format| *format < WARNED_FORMAT);
-    let result = write();
-    if let Some(previous) = previous
-        && let Some(current) = stored_format()
-    {
-        warn_if_raised(directory, previous, current);
-    }
-    result
+pub fn with_format_warning<T>(_: &Path, write: impl FnOnce() -> T) -> T {
+    write() // STUB
 }
 
-/// Warns of an upgrade to [`WARNED_FORMAT`]. A store whose first write needs that format has held
-/// nothing that older nodes could miss, and one without keys has never had a peer.
-fn warn_if_raised(directory: &Path, previous: u32, current: u32) {
-    if previous < WARNED_FORMAT
-        && current >= WARNED_FORMAT
-        && ["network.key", "cluster.key"]
-            .iter()
-            .any(|key| directory.join(key).exists())
-        && has_write_before_format(&directory.join("log"), WARNED_FORMAT).unwrap_or(true)
-    {
-        tracing::warn!(
-            "the store was upgraded to disk format {current}, which is required for metadata or a \
-             strength without a confidence: {OLDER_NODES}"
-        );
-    }
-}
-
-/// Recreates a damaged or missing `FORMAT` file, with a new identity and the format that the log
-/// needs. Fails if a later version has written to the log.
+/// Recreates a damaged or missing `FORMAT` file, with a new identity and the current format. That
+/// skips no upgrade: see `storage/upgrade.rs`. Fails if the log is in a later format.
 pub fn repair(directory: &Path) -> Result<()> {
     match read_format(directory) {
         Ok(None) if !has_log(directory) => return Err(no_store(directory)),
@@ -390,34 +336,15 @@ pub fn repair(directory: &Path) -> Result<()> {
         return Err(read_only(directory));
     }
 
-    let scan = FormatScan::read(&directory.join("log"))?;
-    let state = State {
-        has_drops: scan.has_drops,
-        ..State::new(Identity::new()?, format_of_log(directory, &scan)?)
-    };
-    Ok(write_format(directory, &state)?)
-}
-
-/// The lowest format that is certain to cover every pattern in the log.
-fn format_of_log(directory: &Path, scan: &FormatScan) -> Result<u32> {
-    let newest = *FORMATS.end();
-    if scan.has_unknown_records {
+    if has_unknown_records(&directory.join("log"))? {
         let message = format!(
-            "the log in {} has records in a format newer than {DROPS_FORMAT}: repair the store with the \
+            "the log in {} has records in a format newer than {FORMAT}: repair the store with the \
              version that wrote it",
             directory.display()
         );
         return Err(Error::new(ErrorKind::Format, message));
     }
-    if scan.has_damage && scan.format < newest {
-        // The index can still hold the state that a damaged record has written.
-        tracing::warn!(
-            "the log is also damaged; assuming the newest pattern format, {newest}: \
-             {OLDER_NODES}"
-        );
-        return Ok(newest);
-    }
-    Ok(scan.format)
+    Ok(write_format(directory, &State::new(Identity::new()?))?)
 }
 
 /// Atomically replaces a file: after a crash, it has either the old or the new content. With
@@ -639,17 +566,12 @@ fn read_format(directory: &Path) -> Result<Option<(State, bool)>> {
             .ok_or_else(damaged)
     };
 
-    let has_drops = field("format")?.parse() == Ok(DROPS_FORMAT);
-    let format = field(if has_drops { "patterns" } else { "format" })?;
-    let Some(format) = format
-        .parse()
-        .ok()
-        .filter(|format| FORMATS.contains(format))
-    else {
+    let format = field("format")?;
+    let Ok(format @ 1..=FORMAT) = format.parse() else {
         let directory = directory.display();
         let message = format!(
             "the store in {directory} has format {format}, but this version of consilience supports \
-             formats up to {DROPS_FORMAT}: use the version that wrote it"
+             formats up to {FORMAT}: use the version that wrote it"
         );
         return Err(Error::new(ErrorKind::Format, message));
     };
@@ -663,9 +585,10 @@ fn read_format(directory: &Path) -> Result<Option<(State, bool)>> {
         is_moved: field("moved").is_ok(),
     };
     let mut state = State {
-        has_drops,
+        format,
+        pattern_format: field("patterns").ok().map(Into::into),
         boot: field("boot").unwrap_or_default().into(),
-        ..State::new(identity, format)
+        ..State::new(identity)
     };
 
     let incarnations = fields.lines().filter_map(|line| {
@@ -701,8 +624,7 @@ fn checksum(fields: &str) -> String {
 }
 
 /// Identifies a file by inode and creation time, which differ in a copy. The device number is
-/// omitted because it can change on reboot. Earlier versions give the store a new identity on a
-/// mismatch.
+/// omitted because it can change on reboot.
 fn file_id(file: &FileInfo) -> String {
     format!("{}:{}", file.inode, file.created)
 }
@@ -772,10 +694,6 @@ mod tests {
         assert_eq!(moved.replica, identity.replica);
         assert_ne!(moved.log, identity.log);
         assert_eq!(StoreDir::open(&copy, true).unwrap().identity(), moved);
-        // This is what earlier versions check.
-        let text = fs::read_to_string(format_file(&copy)).unwrap();
-        let id = file_id(&platform::path_info(&format_file(&copy)).unwrap());
-        assert!(text.contains(&format!("\nfile {id}\n")), "{text}");
     }
 
     #[test]

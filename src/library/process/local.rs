@@ -87,18 +87,17 @@ impl Local {
             LogDirectory::open
         };
 
-        // Readers can outlive the store, and must not keep it locked.
-        let weak = Arc::downgrade(&store_dir);
-        let raise_format = Box::new(move |format| {
-            let store_dir = weak
-                .upgrade()
-                .ok_or_else(|| io::Error::other("the store is closed"))?;
-            store_dir.raise_format(format)
-        });
-        let files = open(&log)
+        let mut files = open(&log)
             .and_then(LogDirectory::expect_files)
-            .map_err(context)?
-            .with_format(store_dir.format(), raise_format);
+            .map_err(context)?;
+        if !store_dir.has_current_format() {
+            // Readers can outlive the store, and must not keep it locked.
+            let weak = Arc::downgrade(&store_dir);
+            files = files.before_writes(move || match weak.upgrade() {
+                Some(store_dir) => store_dir.upgrade_format(),
+                None => Err(io::Error::other("the store is closed")),
+            });
+        }
         let files: Arc<dyn Files> = Arc::new(files);
 
         let is_read_only = store_dir.is_read_only();

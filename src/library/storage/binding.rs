@@ -29,7 +29,7 @@ pub enum Binding {
     Matches(RangeChecksum),
     /// The index's checksums of these byte ranges do not match the log.
     Differs(Vec<RangeChecksum>),
-    /// The index has no fingerprint, or an earlier version has written to it since.
+    /// The index has no fingerprint, or one that does not cover all of its records.
     Unknown,
 }
 
@@ -92,21 +92,6 @@ impl Binding {
     }
 }
 
-/// Whether the first log files are missing, and the fingerprint shows neither them nor the gap.
-/// An earlier version may have built such an index since, in which lost patterns look removed.
-pub fn overlooks_missing_start(index: &dyn Index, log: &Log) -> io::Result<bool> {
-    let first_file = log.first_file()?;
-    if first_file == log.start() {
-        return Ok(false);
-    }
-    Ok(match stored_fingerprint(index) {
-        Some(Fingerprint { sealed, active }) => {
-            sealed.first().unwrap_or(&active).start >= first_file
-        }
-        None => true,
-    })
-}
-
 /// Whether the index may have been built from the file that begins at `start`.
 pub fn has_used_file(index: &dyn Index, files: &dyn Files, start: Position) -> io::Result<bool> {
     let Some(Fingerprint { sealed, active }) = stored_fingerprint(index) else {
@@ -149,7 +134,7 @@ pub fn has_all_events(index: &dyn Index, position: Position, log: &Log) -> io::R
 }
 
 /// The fingerprint in an index, if it is readable and covers everything that the index reflects.
-fn stored_fingerprint(index: &dyn Index) -> Option<Fingerprint> {
+pub fn stored_fingerprint(index: &dyn Index) -> Option<Fingerprint> {
     let position = rows::position(index.get(POSITION).ok()?).ok()??;
     let fingerprint = Fingerprint {
         sealed: read(&index.get(SEALED_CHECKSUMS).ok()??).ok()?,
@@ -231,7 +216,7 @@ impl Binder {
         if previous.is_none() {
             let mut sealed = sealed_checksums(log.files(), file_start)?;
             if log.first_file()? > log.start() {
-                // See `overlooks_missing_start`.
+                // Shows that the index knows of the gap: see `upgrade/log_start.rs`.
                 sealed.insert(0, RangeChecksum::empty(log.start()));
             }
             batch.insert(SEALED_CHECKSUMS.into(), Some(encode(&sealed).into()));

@@ -1,5 +1,5 @@
-//! Migrates an index in which an earlier version has stored the changes of large patterns as
-//! **deltas**. Rebuilding the index instead would lose data if the log is damaged.
+//! Migrates an index that stores the changes of large patterns as **deltas**. Rebuilding the index
+//! instead would lose data if the log is damaged.
 //!
 //! A delta row has concatenated events, each with the places of its contents. Its key is
 //! [`DELTAS`], the space number and key of the pattern, and a sequence number. A crash can leave

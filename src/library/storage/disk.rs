@@ -22,7 +22,7 @@ use consilience_crdt::model::{Dot, Key, SpaceName, Versions};
 use consilience_crdt::replica::{Position, Record};
 use crdts::CmRDT;
 
-use super::binding::{Binder, Binding, has_all_events, overlooks_missing_start};
+use super::binding::{Binder, Binding};
 use super::blocks::{PatternRows, repair_torn_patterns};
 use super::continuity::check_continuity;
 use super::deltas;
@@ -41,7 +41,7 @@ use super::rebuild::Rebuild;
 use super::sharing::copy_error;
 use super::starts::{StartRecord, StartRecords};
 use super::strays::remove_earlier_files;
-use super::unmarked::lacks_first_file;
+use super::upgrade;
 use crate::platform::environment::{self, Limit};
 use crate::spaces::{STORED_SPACES_MAX, STORED_SPACES_WARNING};
 
@@ -100,11 +100,11 @@ pub struct Disk {
     staged_position: Option<Position>,
     /// Whether any pattern may have blocks, in the index or staged.
     pub(super) has_blocks: bool,
-    binder: Binder,
+    pub(super) binder: Binder,
     /// Why the index must be rebuilt, if it must.
     index_failure: Option<io::Error>,
     /// The error of a write that has left the replicas ahead of the disk.
-    write_failure: Option<io::Error>,
+    pub(super) write_failure: Option<io::Error>,
     /// The position at which the replay starts. Only set while the replicas are being opened.
     replayed_from: Option<Position>,
     /// Whether a replay could not complete the next commit if a crash interrupted it. The commit
@@ -259,7 +259,7 @@ impl Disk {
             position = None;
         }
         if let Some(indexed) = position
-            && (!disk.agree_on_start(indexed)?
+            && (!upgrade::log_start::agree_with_index(&mut disk, indexed)?
                 || binding.requires_rebuild(&*disk.reader.index, indexed, &disk.log)?)
         {
             position = None;
@@ -298,26 +298,6 @@ impl Disk {
         };
         self.fail_commit(&error);
         Err(error)
-    }
-
-    /// Compares the start of the log with an index at `position`, where an earlier version may have
-    /// left either one unaware of a missing file. Returns whether the index can be kept.
-    fn agree_on_start(&mut self, position: Position) -> io::Result<bool> {
-        let index = &*self.reader.index;
-        let is_start_overlooked = overlooks_missing_start(index, &self.log)?;
-        if !is_start_overlooked && self.log.is_start_recorded() {
-            return Ok(true);
-        }
-
-        let needs_earlier_file = lacks_first_file(&self.reader, position, &self.log)
-            .unwrap_or(false)
-            && has_all_events(index, position, &self.log).unwrap_or(false);
-        if needs_earlier_file {
-            // How much is missing may be unknown.
-            self.log.begin_by(self.log.first_file()? - 1);
-            self.binder = Binder::default();
-        }
-        Ok(needs_earlier_file || !is_start_overlooked)
     }
 
     fn repair_torn_patterns(&self, position: Position) -> io::Result<()> {
@@ -400,10 +380,6 @@ impl Disk {
     fn apply_drops(&mut self, indexed: &Drops) -> io::Result<()> {
         if self.drops.is_empty() {
             return Ok(());
-        }
-        // The log may have been replaced with that of a clone, and the file `FORMAT` not.
-        if let Err(error) = self.reader.files.allow_drops() {
-            tracing::debug!(%error, "cannot raise the format of the store to that of its log");
         }
 
         let index = &self.reader.index;
@@ -598,7 +574,6 @@ impl Disk {
     /// commit, pass these to [`Disk::delete_rows`].
     pub fn drop_space(&mut self, name: &SpaceName, dropped: DroppedSpace) -> io::Result<Vec<u16>> {
         self.ensure_writable()?;
-        self.reader.files.allow_drops()?;
         self.append_start_records()?;
         self.is_end_marked = false;
 
@@ -665,13 +640,13 @@ impl Disk {
     /// is indistinguishable from a torn write.
     pub fn mark_end(&mut self) -> io::Result<()> {
         if self.is_end_marked {
-            self.record_start();
+            upgrade::log_start::record(self);
             return Ok(());
         }
         self.commit_extent_record()
     }
 
-    fn commit_extent_record(&mut self) -> io::Result<()> {
+    pub(super) fn commit_extent_record(&mut self) -> io::Result<()> {
         // Unless the index covers the extent record, its loss looks like that of unknown writes.
         let is_indexed = self.is_index_complete().unwrap_or(false);
         self.append_start_records()?;
@@ -681,18 +656,6 @@ impl Disk {
         }
         self.is_end_marked = true;
         self.commit()
-    }
-
-    /// Records where a log of an earlier version must begin, if the disk can be written. Otherwise
-    /// the next process checks the log again. Nothing may be staged.
-    fn record_start(&mut self) {
-        let is_due = !self.log.is_start_recorded()
-            && self.write_failure.is_none()
-            && self.log.files().free().unwrap_or(0) > 0;
-        if is_due && let Err(error) = self.commit_extent_record() {
-            tracing::debug!(%error, "cannot record the start of the log");
-            self.write_failure = None;
-        }
     }
 
     /// Whether nothing was appended since the log was opened, or since [`Disk::mark_end`].
@@ -714,17 +677,6 @@ impl Disk {
         let position = self.log.end();
         self.log.append(space, false, record)?;
         Ok(position)
-    }
-
-    /// Raises the format of the store if a new record needs a higher one. An error fails the
-    /// commit.
-    pub(super) fn require_format(&mut self, format: u32) -> io::Result<()> {
-        if format <= self.reader.files.format() {
-            return Ok(());
-        }
-
-        let raised = self.reader.files.raise_format(format);
-        raised.inspect_err(|error| self.fail_commit(error))
     }
 
     /// Makes the next commit fail with `error`, so that none of its changes is stored.
@@ -873,7 +825,7 @@ impl Disk {
 
         let had_position = position(&*self.reader.index)?.is_some();
         self.set_position(Some(self.log.durable_end()))?;
-        self.record_start();
+        upgrade::log_start::record(self);
         // Otherwise the position could stay in a buffer, and a kill would cause a rebuild.
         if !had_position && !self.is_fast_path() && !self.spaces.is_empty() {
             self.reader.index.sync()?;
@@ -882,18 +834,6 @@ impl Disk {
             rebuild.finish();
         }
         Ok(())
-    }
-
-    /// Raises the format of the store if a replayed record needs a higher one. This happens when
-    /// the log was replaced with that of a clone, and the file `FORMAT` was not.
-    pub(super) fn raise_format_for_replay(&self, format: u32) {
-        let files = &self.reader.files;
-        if self.replayed_from.is_some()
-            && format > files.format()
-            && let Err(error) = files.raise_format(format)
-        {
-            tracing::debug!(%error, "cannot raise the format of the store to that of its log");
-        }
     }
 
     fn set_position(&self, position: Option<Position>) -> io::Result<()> {

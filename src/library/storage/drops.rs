@@ -7,10 +7,8 @@
 //! Replay is idempotent and needs no record for adding a space again: a name counts as dropped
 //! only while no live space has it.
 //!
-//! During compaction, the log can have the version vector of a dropped space without its patterns.
-//! An earlier version would replicate that as their removal, so the first drop moves the store to
-//! format 4. The record also lists the store's own opinions, so that they are not mistaken for
-//! those of a clone when peers send them back.
+//! The record also lists the store's own opinions, so that they are not mistaken for those of a
+//! clone when peers send them back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -780,14 +780,6 @@ mod tests {
             self.0.cut(at)
         }
 
-        fn format(&self) -> u32 {
-            self.0.format()
-        }
-
-        fn raise_format(&self, format: u32) -> io::Result<()> {
-            self.0.raise_format(format)
-        }
-
         fn free(&self) -> io::Result<u64> {
             self.0.free()
         }

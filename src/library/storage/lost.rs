@@ -1,7 +1,6 @@
 //! Stores [`Lost::intact`] after the index row or log record that holds the loss record.
 //!
-//! Earlier versions ignore those bytes. When they rewrite the loss record they drop the bound, and
-//! all events are in doubt again, which loses no data.
+//! Without those bytes, all events are in doubt, which loses no data.
 
 use std::io;
 

@@ -61,11 +61,6 @@ impl Reader {
         Ok(&*self.index)
     }
 
-    /// The format version of the store's patterns. No stored pattern needs a newer one.
-    pub fn format(&self) -> u32 {
-        self.files.format()
-    }
-
     /// See [`Files::stray_files`].
     pub fn stray_files(&self) -> Vec<PathBuf> {
         self.files.stray_files()

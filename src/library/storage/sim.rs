@@ -29,7 +29,6 @@ impl TemporaryFiles {
         }
 
         copy.set_free(lock(&self.0).free);
-        lock(&copy.0).format = self.format();
         copy
     }
 

@@ -25,7 +25,7 @@ struct Release {
 
 impl Release {
     /// Returns `None` if the log is damaged before the extent record, or if that record only has an
-    /// unknown start, which an earlier version leaves behind.
+    /// unknown start, as after an extent record without a body.
     fn find(log: &Log) -> io::Result<Option<Self>> {
         let mut has_losses = false;
         let mut previous_start = None;

@@ -2,8 +2,7 @@
 //! been added again. Without them, an engine's next report would show the removed beliefs.
 //!
 //! A hidden local space has one pattern for each such space, with an episode `ACTOR-COUNTER` for
-//! each row of the tombstones' version vector. Earlier versions ignore it, whereas they could not
-//! read a new field in the log record of the drop.
+//! each row of the tombstones' version vector.
 
 use consilience_crdt::model::{Actor, Change, EPISODES_MAX, EpisodeId, PatternId, SpaceName};
 use consilience_crdt::replica::VersionRow;

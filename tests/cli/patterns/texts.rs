@@ -156,9 +156,4 @@ fn a_new_embedding_keeps_the_label_and_the_format() {
         (&found["label"], &found["embedding"]),
         (&json!("rain"), &json!([1.0, 1.0]))
     );
-    assert!(
-        std::fs::read_to_string(store.join("FORMAT"))
-            .unwrap()
-            .contains("\nformat 1\n")
-    );
 }

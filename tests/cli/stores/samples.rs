@@ -1,5 +1,7 @@
 //! Opens the stores that earlier versions have written. `migrations/write-sample` describes them.
 
+mod upgrade;
+
 use std::fmt::Write;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -108,6 +110,12 @@ impl Sample {
     /// Runs a command that must succeed in a directory of the sample, and returns its stdout.
     /// `line` is split at spaces.
     fn ok_in(&self, directory: &str, line: &str) -> String {
+        let output = self.command(directory, line).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn command(&self, directory: &str, line: &str) -> Command {
         let mut command = Command::new("env");
         let mut home = self.home.path();
         if self.is_at_original_path {
@@ -118,7 +126,7 @@ impl Sample {
             home = Path::new("/srv/sample");
         }
 
-        let output = command
+        command
             .arg("--chdir")
             .arg(home.join(directory))
             .arg(env!("CARGO_BIN_EXE_consilience"))
@@ -129,11 +137,8 @@ impl Sample {
             .env("CONSILIENCE_STORE", home.join("store"))
             .env("LD_PRELOAD", library())
             .env("SHIM_CLOCK", self.path("clock"))
-            .stdin(Stdio::null())
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{line}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
+            .stdin(Stdio::null());
+        command
     }
 
     /// Asserts that every command of the transcript prints what the earlier version has printed.
@@ -145,7 +150,11 @@ impl Sample {
             let mut lines = command.lines();
             let line = lines.next().unwrap();
             println!("$ {line}");
-            let expected: Vec<Value> = lines.map(json).collect();
+            let mut expected: Vec<Value> = lines.map(json).collect();
+            // The versions 1 and 3 of a dump mean the same.
+            for version in expected.iter_mut().filter_map(|row| row.get_mut("dump")) {
+                *version = 1.into();
+            }
 
             // A newer dump has more internal spaces. Each space starts with a header.
             let mut printed: Vec<Value> = self.ok(line).lines().map(json).collect();

@@ -105,11 +105,11 @@ fn a_lost_file_that_turns_up_after_the_repair_is_kept() {
 }
 
 #[test]
-fn a_first_file_that_was_lost_beside_an_earlier_version_is_never_deleted() {
+fn a_first_file_that_was_lost_from_a_log_without_a_recorded_start_is_never_deleted() {
     for keeps_index in [false, true] {
         let (_root, [path, other]) = directories();
         write(&path, 0..10).close();
-        // An earlier version ends the log with an extent record that has no start position.
+        // Before format 5, a log can end with an extent record that has no start position.
         let mut log = Log::open(Arc::new(LogDirectory::open(&path.join("log")).unwrap())).unwrap();
         log.append(u16::MAX, true, &[]).unwrap();
         log.end_write();

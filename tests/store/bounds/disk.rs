@@ -138,12 +138,4 @@ impl Files for SmallDisk {
     fn cut(&self, at: u64) -> io::Result<()> {
         self.files.cut(at)
     }
-
-    fn format(&self) -> u32 {
-        self.files.format()
-    }
-
-    fn raise_format(&self, format: u32) -> io::Result<()> {
-        self.files.raise_format(format)
-    }
 }

@@ -8,12 +8,11 @@ use std::time::{Duration, Instant};
 use consilience::storage::{Disk, Files, Index, Log, MemoryIndex, TemporaryFiles};
 use consilience::writer::Writer;
 use consilience::{Error, ErrorReason, Maintenance, Store};
-use consilience_crdt::model::codec::{encode, read};
+use consilience_crdt::model::codec::encode;
 use consilience_crdt::model::{Change, Key, Versions};
-use consilience_crdt::replica::Record;
 use consilience_sim::{CrashingIndex, Random};
 
-use super::{add, assert_dropped, begin, corrupt, drop_space, finish, name, note, writer_of};
+use super::{add, assert_dropped, begin, corrupt, drop_space, finish, name, writer_of};
 use crate::support::{self, seeds};
 
 fn cite(writer: &Writer, space: &str, id: &str) -> Result<usize, Error> {
@@ -288,44 +287,16 @@ fn a_drop_survives_short_lived_processes_and_a_stale_index() {
 }
 
 #[test]
-fn a_drop_raises_the_format_of_the_store_but_not_of_its_patterns() {
+fn a_drop_survives_the_repair_of_a_lost_format_file() {
     let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("FORMAT");
-    let assert_format = |expected: &str| {
-        let text = fs::read_to_string(&path).unwrap();
-        assert!(text.contains(expected), "{text}");
-    };
     let store = Store::open(&directory).unwrap();
     store.space("s").unwrap().cite("p", ["e"]).unwrap();
-    let outdated = fs::read(&path).unwrap();
-
     drop_space(&writer_of(&store), "s");
-    assert_format("\nformat 4\npatterns 1\n");
-    assert_eq!(writer_of(&store).format(), 1);
-    store
-        .space("other")
-        .unwrap()
-        .observe(note("p", "text"))
-        .unwrap();
-    store.maintenance().separate().unwrap();
-    store.maintenance().compact().unwrap();
-    assert_format("\nformat 4\npatterns 2\n");
     drop(store);
 
-    fs::write(&path, outdated).unwrap();
-    drop(Store::open(&directory).unwrap());
-    assert_format("\nformat 4\npatterns 2\n");
-    fs::remove_file(&path).unwrap();
+    fs::remove_file(directory.path().join("FORMAT")).unwrap();
     Maintenance::repair_directory(&directory).unwrap();
-    assert_format("\nformat 4\npatterns 2\n");
-
-    // A `repair` that scans the log refuses one with a record that it cannot decode.
-    let files = consilience::storage::LogDirectory::open(&directory.path().join("log"));
-    let log = Log::open(Arc::new(files.unwrap())).unwrap();
-    let mut records = log
-        .records(log.start())
-        .map(|entry| entry.unwrap().1.unwrap());
-    assert!(records.any(|raw| !raw.is_start && read::<Record>(raw.body()).is_err()));
+    assert_dropped(Store::open(&directory).unwrap().space("s"));
 }
 
 #[test]

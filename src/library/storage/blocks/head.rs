@@ -43,8 +43,7 @@ pub struct Head {
     /// The digest of all entries, or `None` if it has not been computed since the last change.
     pub(super) digest: Option<Digest>,
     /// From this log position on, the only changes are events that name the episodes which they
-    /// remove, and that change no description. Earlier versions also move it for a manual event and
-    /// for any removal.
+    /// remove, and that change no description. A stored position may be later than necessary.
     pub editable_since: Position,
 }
 

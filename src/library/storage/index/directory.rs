@@ -6,9 +6,6 @@
 //! search-HASH    the search index of a space
 //! cache-HASH/    an application's caches of a space
 //! ```
-//!
-//! Earlier versions keep sled's files in the directory itself, which counts as generation 0. They
-//! delete the whole directory when they erase, or find no sled of their own.
 
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
@@ -42,19 +39,12 @@ pub fn cache_directory(directory: &Path, space: &SpaceName) -> PathBuf {
 
 /// Returns the directory with sled's files for a generation.
 pub(super) fn generation_path(directory: &Path, number: u64) -> PathBuf {
-    match number {
-        0 => directory.into(),
-        _ => directory.join(format!("{GENERATION}{number}")),
-    }
+    directory.join(format!("{GENERATION}{number}"))
 }
 
 /// Returns the generation that an entry of the index directory belongs to, if any.
-pub(super) fn generation_of(entry: &Path) -> Option<u64> {
-    let name = name(entry);
-    if matches!(name, "db" | "conf" | "blobs") || name.starts_with("snap.") {
-        return Some(0);
-    }
-    let digits = name.strip_prefix(GENERATION)?;
+pub(in crate::storage) fn generation_of(entry: &Path) -> Option<u64> {
+    let digits = name(entry).strip_prefix(GENERATION)?;
     let number: NonZeroU32 = digits.parse().ok()?;
     (number.to_string() == digits).then_some(number.get().into())
 }
@@ -74,7 +64,7 @@ fn name(entry: &Path) -> &str {
 }
 
 /// Lists a directory, which may be missing.
-pub(super) fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
+pub(in crate::storage) fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
     match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries?.map(|entry| Ok(entry?.path())).collect(),
@@ -82,7 +72,10 @@ pub(super) fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// Deletes the selected files and subdirectories.
-pub(super) fn delete(directory: &Path, is_selected: impl Fn(&Path) -> bool) -> io::Result<()> {
+pub(in crate::storage) fn delete(
+    directory: &Path,
+    is_selected: impl Fn(&Path) -> bool,
+) -> io::Result<()> {
     // Another thread can rename a temporary file after it was listed. The second round finds it.
     for _ in 0..2 {
         for entry in entries(directory)?

@@ -64,8 +64,7 @@ pub const POSITION: &[u8] = &[Kind::Position as u8, 0, 0];
 pub const REWRITE: &[u8] = &[Kind::Position as u8, 0, 1];
 pub const LAST_FULL_POSITION: &[u8] = &[Kind::LastFullPosition as u8, 0, 0];
 /// The two parts of the log's fingerprint: see `storage/binding.rs`. These keys sort before all
-/// others, so a commit writes them first. They are too short to match any space, so earlier
-/// versions skip them.
+/// others, so a commit writes them first. They are too short to match any space.
 pub const SEALED_CHECKSUMS: &[u8] = &[0];
 pub const ACTIVE_CHECKSUM: &[u8] = &[0, 0];
 /// The hash of sled's snapshot file: see `sled/table.rs`.
@@ -82,11 +81,9 @@ pub const BLOCKS: &[u8] = &[Kind::Lost as u8, 0xff, 0xff];
 pub const BLOCK_PREFIX_LENGTH: usize = BLOCKS.len() + 2 + size_of::<Key>();
 /// An empty row that is written before the first block.
 pub const HAS_BLOCKS: &[u8] = &[Kind::Lost as u8];
-/// These empty rows make earlier versions rebuild an index with blocks, and reject its checkpoint.
-/// Versions since format 4 fail to parse the first key, even if a crash has kept nothing else. All
-/// versions fail to decode the second row as a space.
+/// The empty rows that are written before the first block. Only the first one is read.
 pub const BLOCK_GUARD_ROWS: [&[u8]; 2] = [HAS_BLOCKS, &[Kind::Space as u8, 0xff, 0xff, 1]];
-/// Marks an index in which an earlier version has stored changes apart from their patterns.
+/// Marks an index that stores changes apart from their patterns: see `deltas.rs`.
 pub const HAS_DELTAS: &[u8] = &[Kind::Space as u8, 0xff, 0xff];
 
 /// The key of the block of a pattern whose range of episodes ends at `end`.

@@ -13,9 +13,9 @@
 //! While the disk cannot hold a generation, the rows are in memory. A renewal brings them back.
 
 mod database;
-mod generation;
+pub(in crate::storage) mod generation;
 mod parts;
-mod successor;
+pub(in crate::storage) mod successor;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -34,6 +34,7 @@ use super::directory::{self, generation_of, generation_path, is_cache, is_tempor
 use super::{Batch, Index, MemoryIndex, Visit};
 use crate::platform;
 use crate::storage::sharing::lock;
+use crate::storage::upgrade;
 
 /// How often a renewal checks whether the old generation is still being read.
 const READER_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -104,6 +105,11 @@ impl SledIndex {
     pub fn open(directory: &Path) -> io::Result<Self> {
         check_not_forked()?;
         let index = Self::in_memory(directory);
+        if let Some(rows) = upgrade::sled_files::run(directory)? {
+            index.replace_current(Current::Memory(rows));
+            return Ok(index);
+        }
+
         let newest = Generation::newest(directory)?;
         let mut writes = index.lock_writes();
         writes.last_number = newest.unwrap_or(0);

@@ -2,9 +2,8 @@
 //!
 //! An **extent record** is a start record with the space number [`END`], whose body is the first
 //! position that the store needs. An extent record is written at the start of each file, before
-//! files are deleted, and when the store closes. The last extent record counts. Earlier versions
-//! write them without a body, also before they delete files, and so cancel the position that they
-//! would make wrong.
+//! files are deleted, and when the store closes. The last extent record counts. If that one has no
+//! body, the start is unknown: see `upgrade/log_start.rs`.
 //!
 //! The end cannot be recorded in the log itself: see [`Files::last_known_file`].
 //!
@@ -23,7 +22,7 @@ use consilience_crdt::replica::Position;
 
 use super::{END, HEADER, Log, RawRecord};
 
-/// The size of an extent record in bytes, in this version and in earlier ones.
+/// The size of an extent record in bytes, with and without a body.
 const EXTENT_RECORD_SIZES: [usize; 2] = [HEADER + size_of::<Position>(), HEADER];
 
 impl RawRecord {

@@ -9,7 +9,7 @@ use std::fs;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use consilience_crdt::model::codec::{encode, read};
@@ -25,8 +25,6 @@ use crate::storage::sharing::lock;
 
 /// The log rotates to a new file once the current one exceeds this size in bytes.
 pub const FILE_MAX: u64 = 8 * 1024 * 1024;
-/// The disk format of a store that has dropped a space. It adds nothing to the format of patterns.
-pub const DROPS_FORMAT: u32 = 4;
 
 /// An append-only byte sequence, stored in segment files that are deleted oldest first. Readers on
 /// other threads do not block on writes.
@@ -46,15 +44,6 @@ pub trait Files: Send + Sync {
     fn cut(&self, at: Position) -> io::Result<()>;
     /// Free disk space in bytes, or 0 if the files are read-only.
     fn free(&self) -> io::Result<u64>;
-    /// The format version of the store's patterns. No pattern in the log needs a newer one.
-    fn format(&self) -> u32;
-    /// Call this before a record is written that needs a higher format. Durable when it returns.
-    fn raise_format(&self, format: u32) -> io::Result<()>;
-    /// Call this before a drop record is written, so that earlier versions refuse to open the
-    /// store. Durable when it returns. Does not change [`Files::format`].
-    fn allow_drops(&self) -> io::Result<()> {
-        Ok(())
-    }
 
     /// Takes the file that begins at `start` out of the log, and keeps it for the operator.
     fn set_aside(&self, _start: Position) {}
@@ -102,8 +91,8 @@ pub trait Files: Send + Sync {
     }
 }
 
-/// Callback that persists a new disk format version.
-pub type RaiseFormat = Box<dyn Fn(u32) -> io::Result<()> + Send + Sync>;
+/// See [`LogDirectory::before_writes`].
+type BeforeWrite = Box<dyn Fn() -> io::Result<()> + Send + Sync>;
 
 /// Preallocation starts after this many small writes, which suggest more to come: see [`Tail`].
 const PREALLOCATE_AFTER_WRITES: u32 = 8;
@@ -142,7 +131,7 @@ struct ShutdownFile<'a> {
 }
 
 impl ShutdownFile<'_> {
-    /// Encodes the shutdown file, followed by its CRC-32, which earlier versions ignore.
+    /// Encodes the shutdown file, followed by its CRC-32.
     fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = encode(self);
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
@@ -171,8 +160,7 @@ pub struct LogDirectory {
     is_read_only: bool,
     /// Whether the directory should have had a file when it was opened, but had none.
     has_lost_all_files: bool,
-    format: AtomicU32,
-    raise_format: RaiseFormat,
+    before_write: Option<BeforeWrite>,
 }
 
 impl LogDirectory {
@@ -216,8 +204,6 @@ impl LogDirectory {
             ..Tail::default()
         });
 
-        let format = AtomicU32::new(1);
-        let raise_format = Box::new(|_| Ok(())) as _;
         Ok(Self {
             strays: StrayFiles::new(segments.path()),
             segments,
@@ -225,16 +211,17 @@ impl LogDirectory {
             tail,
             is_read_only,
             has_lost_all_files: false,
-            format,
-            raise_format,
+            before_write: None,
         })
     }
 
-    /// Sets the current disk format version, and the callback that persists a higher one.
+    /// Runs `prepare` before each write of records. If it fails, nothing is written.
     #[must_use]
-    pub fn with_format(mut self, format: u32, raise_format: RaiseFormat) -> Self {
-        self.format = AtomicU32::new(format);
-        self.raise_format = raise_format;
+    pub fn before_writes(
+        mut self,
+        prepare: impl Fn() -> io::Result<()> + Send + Sync + 'static,
+    ) -> Self {
+        self.before_write = Some(Box::new(prepare));
         self
     }
 
@@ -279,7 +266,7 @@ impl LogDirectory {
     fn load_shutdown_file(&self) -> Option<(LogStamp, Vec<u8>)> {
         let bytes = fs::read(self.segments.path().join(SHUTDOWN_FILE)).ok()?;
         let shutdown: ShutdownFile<'_> = read(&bytes).ok()?;
-        // Earlier versions write no checksum.
+        // A file from before format 5 may have no checksum.
         let is_intact = bytes == shutdown.to_bytes() || bytes == encode(&shutdown);
         is_intact.then(|| (shutdown.log, shutdown.content.into()))
     }
@@ -375,6 +362,12 @@ impl Files for LogDirectory {
     fn write(&self, at: Position, bytes: &[u8]) -> io::Result<()> {
         environment::before_log_change(bytes.len())?;
         let (start, file) = self.segments.writable(at)?;
+        if let Some(prepare) = &self.before_write {
+            // The directory may belong to another store by now.
+            self.check_not_replaced()?;
+            prepare()?;
+        }
+
         let mut tail = lock(&self.tail);
         let end = at + bytes.len() as u64;
         if bytes.len() <= SMALL_WRITE_BYTES {
@@ -472,22 +465,6 @@ impl Files for LogDirectory {
         let (log, content) = self.load_shutdown_file()?;
         (log == self.stamp().ok()?).then_some(content)
     }
-
-    fn format(&self) -> u32 {
-        self.format.load(Ordering::Acquire)
-    }
-
-    fn raise_format(&self, format: u32) -> io::Result<()> {
-        self.check_not_replaced()?;
-        (self.raise_format)(format)?;
-        self.format.store(format, Ordering::Release);
-        Ok(())
-    }
-
-    fn allow_drops(&self) -> io::Result<()> {
-        self.check_not_replaced()?;
-        (self.raise_format)(DROPS_FORMAT)
-    }
 }
 
 impl Drop for LogDirectory {
@@ -506,7 +483,6 @@ pub(in crate::storage) struct Memory {
     pub files: BTreeMap<Position, SpooledTempFile>,
     /// Bytes that can still be written, or `None` for no limit.
     pub free: Option<usize>,
-    pub format: u32,
     /// A file above this size spills to a temporary file, which the OS deletes even after a crash.
     pub file_max: Option<usize>,
 }
@@ -580,15 +556,6 @@ impl Files for TemporaryFiles {
 
     fn free(&self) -> io::Result<u64> {
         Ok(lock(&self.0).free.map_or(u64::MAX, |free| free as u64))
-    }
-
-    fn format(&self) -> u32 {
-        lock(&self.0).format
-    }
-
-    fn raise_format(&self, format: u32) -> io::Result<()> {
-        lock(&self.0).format = format;
-        Ok(())
     }
 
     fn file_max(&self) -> u64 {

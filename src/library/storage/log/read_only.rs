@@ -29,10 +29,6 @@ impl Files for ReadOnlyFiles {
         self.files.read(at, buffer)
     }
 
-    fn format(&self) -> u32 {
-        self.files.format()
-    }
-
     fn free(&self) -> io::Result<u64> {
         Ok(0)
     }
@@ -51,10 +47,6 @@ impl Files for ReadOnlyFiles {
     }
 
     fn write(&self, _: Position, _: &[u8]) -> io::Result<()> {
-        Err(io::ErrorKind::ReadOnlyFilesystem.into())
-    }
-
-    fn raise_format(&self, _: u32) -> io::Result<()> {
         Err(io::ErrorKind::ReadOnlyFilesystem.into())
     }
 }

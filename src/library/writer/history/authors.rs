@@ -1,7 +1,8 @@
 //! Infers the replica behind each actor, for the changes that do not name their author.
 //!
-//! An actor belongs to one replica, but earlier versions restored the entries of several authors
-//! under one. Such an entry is no newer than what its author has written before, and is ignored.
+//! An actor belongs to one replica, but a stored restore can have the entries of several authors
+//! under one actor. Such an entry is no newer than what its author has written before, and is
+//! ignored.
 
 use std::collections::BTreeMap;
 

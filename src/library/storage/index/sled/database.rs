@@ -5,8 +5,9 @@
 //!
 //! - A page above 128 KiB goes to a file of its own, called a blob. If writing the blob fails, sled
 //!   neither releases its place in the buffer nor records the error, so the buffer is never
-//!   written. `parts.rs` keeps pages below that size. Earlier versions did not, so after an error
-//!   that sled has not recorded, the database is neither called again nor dropped.
+//!   written. `parts.rs` keeps pages below that size. An index that is being upgraded can have
+//!   blobs, so after an error that sled has not recorded, the database is neither called again nor
+//!   dropped.
 //! - If one thread seals the buffer while another is filling it, sled records a failure to write
 //!   the buffer, but wakes no waiter. A watchdog thread does that.
 

@@ -42,8 +42,7 @@ pub struct Generation {
 impl Generation {
     /// Returns the number of the newest complete generation in an index directory.
     pub fn newest(index: &Path) -> io::Result<Option<u64>> {
-        let is_complete =
-            |number: &u64| *number == 0 || generation_path(index, *number).join(COMPLETE).exists();
+        let is_complete = |number: &u64| generation_path(index, *number).join(COMPLETE).exists();
         let entries = directory::entries(index)?;
         let numbers = entries.iter().filter_map(|entry| generation_of(entry));
         Ok(numbers.filter(is_complete).max())
@@ -52,9 +51,19 @@ impl Generation {
     /// Opens or creates a generation in an index directory.
     pub fn open(index: &Path, number: u64) -> io::Result<Self> {
         let directory = generation_path(index, number);
+        Self::open_in(directory.clone(), number, || abandon_on_panic(&directory))
+    }
+
+    /// Opens or creates a database in `directory`. The guard that `panics` returns must keep the
+    /// next process from opening it after a panic.
+    pub fn open_in(
+        directory: PathBuf,
+        number: u64,
+        panics: impl Fn() -> PanicGuard,
+    ) -> io::Result<Self> {
         Ok(Self {
             number,
-            table: open_with_retry(&directory)?,
+            table: open_with_retry(&directory, panics)?,
             directory,
             unsynced: AtomicUsize::new(0),
         })
@@ -68,6 +77,12 @@ impl Generation {
     /// The bytes that the pages take on disk, including obsolete ones.
     pub fn size(&self) -> io::Result<u64> {
         Ok(fs::metadata(self.directory.join(PAGES))?.len())
+    }
+
+    /// Inserts a row as it is, without a checksum or parts.
+    #[cfg(test)]
+    pub fn insert_raw(&self, key: &[u8], row: Vec<u8>) {
+        self.table.database.run(|db| db.insert(key, row)).unwrap();
     }
 }
 
@@ -87,18 +102,18 @@ pub fn wait_until_unlocked(directory: &Path) {
 }
 
 /// Opens sled, retrying while an earlier handle in this process still holds the lock.
-fn open_with_retry(directory: &Path) -> io::Result<Table> {
+fn open_with_retry(directory: &Path, panics: impl Fn() -> PanicGuard) -> io::Result<Table> {
     for _ in 1..LOCK_TRIES {
-        match open(directory) {
+        match open(directory, panics()) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => sleep(LOCK_RETRY_DELAY),
             result => return result,
         }
     }
 
-    open(directory)
+    open(directory, panics())
 }
 
-fn open(directory: &Path) -> io::Result<Table> {
+fn open(directory: &Path, panics: PanicGuard) -> io::Result<Table> {
     fs::create_dir_all(directory)?;
     // Left by a crash, such a file would keep sled from ever opening again.
     directory::delete(directory, |entry| {
@@ -112,21 +127,16 @@ fn open(directory: &Path) -> io::Result<Table> {
     // Only flush in `sync`. More frequent flushes would stall log writes.
     let config = config.flush_every_ms(None);
     let old_snapshot = snapshot_hash(directory)?;
-    let path = directory.to_owned();
-    let database = Database::open(&config, PanicGuard::new(move || abandon(&path)))?;
+    let database = Database::open(&config, panics)?;
     Table::open(database, old_snapshot, snapshot_hash(directory)?)
 }
 
-/// Keeps the next process from opening a generation. Needs no disk space.
-fn abandon(directory: &Path) {
-    // Generation 0 has no `COMPLETE` file, and counts as complete while any of its files exists.
-    let uses_complete_file = generation_of(directory).is_some();
+/// Keeps the next process from opening a generation on which sled has panicked. That needs no disk
+/// space.
+fn abandon_on_panic(directory: &Path) -> PanicGuard {
+    let complete = directory.join(COMPLETE);
     // After a failure, the next panic tries again.
-    let _ = if uses_complete_file {
-        platform::remove_file(&directory.join(COMPLETE))
-    } else {
-        directory::delete(directory, |entry| generation_of(entry) == Some(0))
-    };
+    PanicGuard::new(move || drop(platform::remove_file(&complete)))
 }
 
 /// The hash of sled's snapshot files. Normally there is exactly one.
@@ -178,15 +188,13 @@ impl Index for Generation {
         self.unsynced.store(0, Ordering::Relaxed);
         self.table.database.run(|db| db.flush())?;
 
-        // On Linux, sled's flush does not wait for the disk, so sync its files here. Earlier
-        // versions have left large pages in `blobs`.
-        for directory in [&self.directory, &self.directory.join("blobs")] {
-            for entry in fs::read_dir(directory)? {
-                match platform::sync_path(&entry?.path()) {
-                    // Other threads rename temporary files in this directory.
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                    result => result?,
-                }
+        // On Linux, sled's flush does not wait for the disk, so sync its files here. No page is in
+        // a blob: see `database.rs`.
+        for entry in fs::read_dir(&self.directory)? {
+            match platform::sync_path(&entry?.path()) {
+                // sled renames temporary files in this directory.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                result => result?,
             }
         }
 
@@ -213,17 +221,15 @@ mod tests {
     use super::*;
     use crate::storage::index::rows::{ACTIVE_CHECKSUM, SLED_SNAPSHOT};
 
-    /// Opens sled as earlier versions do, which store every value in one piece.
+    fn open(directory: &Path) -> io::Result<Table> {
+        super::open(directory, abandon_on_panic(directory))
+    }
+
+    /// Opens sled without the division of values into parts.
     fn open_raw(directory: &Path) -> Database {
         wait_until_unlocked(directory);
         let config = sled::Config::new().path(directory).flush_every_ms(None);
         Database::open(&config, PanicGuard::new(|| ())).unwrap()
-    }
-
-    /// Encodes a row as earlier versions do.
-    fn whole_row(key: &[u8], value: &[u8]) -> Vec<u8> {
-        let checksum = crc32fast::hash(&[key, value].concat());
-        [value, &checksum.to_le_bytes()].concat()
     }
 
     fn value(seed: u8, length: usize) -> Vec<u8> {
@@ -276,43 +282,20 @@ mod tests {
     }
 
     #[test]
-    fn an_index_of_an_earlier_version_is_kept_unless_it_has_a_large_value() {
-        for (length, is_kept) in [(100, true), (30_000, false)] {
-            let directory = tempfile::tempdir().unwrap();
-            drop(open(directory.path()).unwrap());
-
-            let database = open_raw(directory.path());
-            let snapshot = snapshot_hash(directory.path()).unwrap();
-            for (key, value) in [
-                (SLED_SNAPSHOT, snapshot.as_bytes().to_vec()),
-                (ACTIVE_CHECKSUM, vec![1]),
-                (&[2], value(0, length)),
-            ] {
-                let row = whole_row(key, &value);
-                database.run(|db| db.insert(key, row)).unwrap();
-            }
-            drop(database);
-
-            let table = open_with_retry(directory.path()).unwrap();
-            assert_eq!(table.get(ACTIVE_CHECKSUM).unwrap().is_some(), is_kept);
-            assert_eq!(table.get(&[2]).unwrap(), Some(value(0, length)));
-        }
-    }
-
-    #[test]
-    fn only_earlier_versions_rebuild_an_index_that_has_parts() {
-        for (length, is_usable) in [(100, true), (30_000, false)] {
+    fn the_fingerprint_is_kept_only_beside_the_recorded_snapshot() {
+        for (is_own, suffix) in [(true, ""), (true, "parts"), (false, ""), (false, "parts")] {
             let directory = tempfile::tempdir().unwrap();
             let table = open(directory.path()).unwrap();
+            let mut row = table.get(SLED_SNAPSHOT).unwrap().unwrap();
+            row[0] ^= u8::from(!is_own);
+            row.extend(suffix.bytes());
+            table.set(SLED_SNAPSHOT, Some(&row)).unwrap();
             table.set(ACTIVE_CHECKSUM, Some(&[1])).unwrap();
-            table.set(&[2], Some(&value(0, length))).unwrap();
             drop(table);
 
-            let table = open_with_retry(directory.path()).unwrap();
-            assert!(table.get(ACTIVE_CHECKSUM).unwrap().is_some());
-            let snapshot = snapshot_hash(directory.path()).unwrap();
-            let recorded = table.get(SLED_SNAPSHOT).unwrap().unwrap();
-            assert_eq!(recorded == snapshot.as_bytes(), is_usable);
+            wait_until_unlocked(directory.path());
+            let table = open(directory.path()).unwrap();
+            assert_eq!(table.get(ACTIVE_CHECKSUM).unwrap().is_some(), is_own);
         }
     }
 

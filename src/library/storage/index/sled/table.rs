@@ -4,7 +4,6 @@
 //! [`Head`] followed by the complement of that checksum.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{PoisonError, RwLock};
 
 use super::database::Database;
@@ -16,12 +15,6 @@ use crate::storage::index::rows::{ACTIVE_CHECKSUM, SLED_SNAPSHOT, damaged, is_bl
 const CHECKSUM: usize = 4;
 /// The name of the tree of parts.
 const PARTS: &str = "parts";
-/// A key in the tree of parts. If it holds the hash of the current snapshot, no earlier version has
-/// opened the database since this one, so all large values are in parts.
-const CHECKED_SNAPSHOT: &[u8] = &[];
-/// Follows the hash in [`SLED_SNAPSHOT`] once a value is in parts. Earlier versions cannot read
-/// such a value. They see a mismatch, and rebuild the index.
-const HAS_PARTS: &[u8] = b"parts";
 /// A key in the tree of parts, whose value is never read: see [`Table::clean`].
 const SCRATCH: &[u8] = &[0];
 /// sled consolidates a page after ten writes, so this moves one page for every two blocks.
@@ -32,8 +25,6 @@ pub struct Table {
     parts: Parts,
     /// Held for reading from the read of a head to that of its last part.
     reading_parts: RwLock<()>,
-    snapshot: blake3::Hash,
-    has_parts: AtomicBool,
     /// Declared last, because it must outlive every other handle to sled.
     pub database: Database,
 }
@@ -48,60 +39,33 @@ impl Table {
     /// Checks that the database was opened with its own snapshot file, and records the new one.
     ///
     /// sled writes a snapshot of its page table each time it opens. Given the snapshot of a clone,
-    /// it silently serves outdated pages. The stored hash also differs after a version that does
-    /// not update it has opened the database. On any mismatch the fingerprint is removed, so the
-    /// index is rebuilt unless the log is damaged. So is an index with a large value in one piece.
+    /// it silently serves outdated pages. On a mismatch the fingerprint is removed, so the index is
+    /// rebuilt unless the log is damaged.
     pub fn open(
         database: Database,
         old_snapshot: blake3::Hash,
         new_snapshot: blake3::Hash,
     ) -> io::Result<Self> {
-        let mut table = Self {
+        let table = Self {
             parts: Parts(database.run(|db| db.open_tree(PARTS))?),
             reading_parts: RwLock::default(),
-            snapshot: new_snapshot,
-            has_parts: AtomicBool::new(false),
             database,
         };
 
-        let recorded = table.database.run(|db| db.get(SLED_SNAPSHOT))?;
-        let is_recorded = |has_parts| {
-            let row = snapshot_row(old_snapshot, has_parts);
-            recorded.as_deref() == Some(row.as_slice())
+        // Before format 5, other bytes can follow the hash.
+        let is_own = match table.get(SLED_SNAPSHOT) {
+            Ok(Some(recorded)) => recorded.starts_with(old_snapshot.as_bytes()),
+            Ok(None) | Err(_) => false,
         };
-        let is_own = is_recorded(false) || is_recorded(true);
-        if !is_own || table.has_large_rows(old_snapshot)? {
+        if !is_own {
             table.set(ACTIVE_CHECKSUM, None)?;
         }
 
-        let has_parts = is_recorded(true);
-        *table.has_parts.get_mut() = has_parts;
-        let Self {
-            database, parts, ..
-        } = &table;
-        database.run(|db| db.insert(SLED_SNAPSHOT, snapshot_row(new_snapshot, has_parts)))?;
-        database.run(|_| parts.0.insert(CHECKED_SNAPSHOT, new_snapshot.as_bytes()))?;
-        // Flush now. If the process were killed with these rows unwritten, the next open would
+        table.set(SLED_SNAPSHOT, Some(new_snapshot.as_bytes()))?;
+        // Flush now. If the process were killed with this row unwritten, the next open would
         // rebuild the index.
-        database.run(|db| db.flush())?;
+        table.database.run(|db| db.flush())?;
         Ok(table)
-    }
-
-    /// Whether an earlier version has stored a large value in one piece. Scans all rows if such a
-    /// version was the last to open the database.
-    fn has_large_rows(&self, snapshot: blake3::Hash) -> io::Result<bool> {
-        let checked = self.database.run(|_| self.parts.0.get(CHECKED_SNAPSHOT))?;
-        if checked.is_some_and(|checked| checked == snapshot.as_bytes()) {
-            return Ok(false);
-        }
-
-        let is_small = |row: &sled::IVec| row.len() <= PART_BYTES + CHECKSUM;
-        let large = self.database.run(|db| {
-            let mut rows = db.iter().values();
-            rows.find(|row| !row.as_ref().is_ok_and(is_small))
-                .transpose()
-        })?;
-        Ok(large.is_some())
     }
 
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
@@ -144,7 +108,7 @@ impl Table {
             None => self.database.run(|db| db.remove(key))?,
             Some(value) => {
                 let row = if value.len() > PART_BYTES {
-                    Row::InParts(*head.insert(self.insert_parts(key, value)?))
+                    Row::InParts(*head.insert(self.parts.insert(&self.database, key, value)?))
                 } else {
                     Row::Whole(value)
                 };
@@ -179,14 +143,6 @@ impl Table {
         }
         Ok(())
     }
-
-    fn insert_parts(&self, key: &[u8], value: &[u8]) -> io::Result<Head> {
-        if !self.has_parts.swap(true, Ordering::Relaxed) {
-            let row = snapshot_row(self.snapshot, true);
-            self.database.run(|db| db.insert(SLED_SNAPSHOT, row))?;
-        }
-        self.parts.insert(&self.database, key, value)
-    }
 }
 
 impl<'a> Row<'a> {
@@ -218,11 +174,6 @@ impl<'a> Row<'a> {
         let (head, sum) = row.split_last_chunk::<CHECKSUM>()?;
         Head::decode(head).filter(|_| (!checksum(key, head)).to_le_bytes() == *sum)
     }
-}
-
-fn snapshot_row(snapshot: blake3::Hash, has_parts: bool) -> Vec<u8> {
-    let suffix = if has_parts { HAS_PARTS } else { &[] };
-    Row::Whole(&[snapshot.as_bytes().as_slice(), suffix].concat()).encode(SLED_SNAPSHOT)
 }
 
 fn checksum(key: &[u8], value: &[u8]) -> u32 {

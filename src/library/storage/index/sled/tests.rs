@@ -37,17 +37,11 @@ fn copy_directory(from: &Path, to: &Path) {
     }
 }
 
-/// Opens an index that has sled's files in the directory itself.
-fn of_earlier_version(directory: &Path) -> SledIndex {
-    drop(Generation::open(directory, 0).unwrap());
-    SledIndex::open(directory).unwrap()
-}
-
 #[test]
 #[cfg_attr(windows, ignore = "copies a locked file")]
 fn a_renewal_loses_no_write_wherever_it_is_interrupted() {
     let on_disk = |directory: &Path| SledIndex::open(directory).unwrap();
-    for open in [on_disk, of_earlier_version, SledIndex::in_memory] {
+    for open in [on_disk, SledIndex::in_memory] {
         let directory = tempfile::tempdir().unwrap();
         let index = open(directory.path());
         let expected = MemoryIndex::default();
@@ -100,7 +94,7 @@ fn clearing_the_index_fails_its_renewal() {
 #[test]
 fn a_purge_deletes_every_file_that_was_not_named() {
     let directory = tempfile::tempdir().unwrap();
-    let index = of_earlier_version(directory.path());
+    let index = SledIndex::open(directory.path()).unwrap();
     let path = |name| directory.path().join(name);
     for name in ["kept", "table", "db (conflicted copy)", "sled-01", "sled-7"] {
         fs::write(path(name), "marigold").unwrap();
@@ -109,7 +103,7 @@ fn a_purge_deletes_every_file_that_was_not_named() {
     index.purge(&[path("kept")].into()).unwrap();
     let mut entries = directory::entries(directory.path()).unwrap();
     entries.sort();
-    assert_eq!(entries, ["kept", "sled-1"].map(path));
+    assert_eq!(entries, ["kept", "sled-2"].map(path));
 }
 
 #[test]

@@ -1,0 +1,20 @@
+//! Converts what the disk formats before 5 have left in the log and the index.
+//!
+//! | module | finds | runs |
+//! |---|---|---|
+//! | `sled_files` | sled's files in the index directory itself | before the index is opened |
+//! | `log_start` | a log that does not record its start | when the log is opened |
+//!
+//! Each upgrade recognizes its data, and does not ask the file `FORMAT`. That file can be lost, or
+//! newer than the files that a backup has put beside it. Recognizing the data takes no scan. Three
+//! invariants hold:
+//!
+//! - An upgrade can be interrupted and repeated at any step.
+//! - No upgrade discards the index, which may be the only record of what a damaged log has lost.
+//! - If an upgrade cannot write, the store opens without it, and the upgrade stays due.
+//!
+//! Format 0 has no log, and is migrated as a whole by `store/format0.rs`. Patterns that are
+//! marked as lacking entries are not converted here: see `replica/repair.rs` in the CRDT's crate.
+
+pub mod log_start;
+pub mod sled_files;

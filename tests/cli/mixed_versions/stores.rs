@@ -78,7 +78,7 @@ fn assert_refuses(earlier: &Node) {
 #[test]
 #[ignore = "needs an earlier version"]
 fn the_earlier_version_refuses_an_upgraded_store_and_leaves_it_untouched() {
-    for first_command in ["ls", "--space added cite rain ep-1"] {
+    for first_command in ["compact", "--space added cite rain ep-1"] {
         let folder = tempfile::tempdir().unwrap();
         let [current, earlier] = both_versions(&folder.path().join("store"));
         write_samples(&earlier, "a");

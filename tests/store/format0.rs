@@ -11,10 +11,11 @@ use std::process::{Command, Stdio};
 use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
 
-use consilience::{ErrorKind, Maintenance, Observation, Pattern, Store};
+use consilience::{Error, ErrorKind, Maintenance, Observation, Pattern, Store};
 use consilience_sim::Random;
 use serde_json::{Value, json};
 
+use crate::support::files::copy_path;
 use crate::support::mount::Mount;
 use crate::support::{child, has_default_seeds, pull, seeds, size};
 
@@ -575,15 +576,37 @@ fn two_processes_do_not_migrate_a_store_twice() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_read_only_old_store_gives_a_clear_error() {
+fn an_old_store_on_a_full_disk_is_readable_until_it_can_be_migrated() {
+    let folder = unpack();
+    let disk = tempfile::tempdir().unwrap();
+    let _mount = Mount::small_disk(disk.path(), "16m");
+    copy_path(folder.path(), disk.path());
+    let filler = disk.path().join("filler");
+    fs::write(&filler, vec![0; 16 << 20]).unwrap_err();
+
+    assert_is_whole_and_read_only(Store::open(disk.path().join("a")), disk.path());
+    fs::remove_file(filler).unwrap();
+    check(disk.path(), "a", "afterwards");
+}
+
+fn assert_is_whole_and_read_only(store: Result<Store, Error>, folder: &Path) {
+    let store = store.unwrap();
+    assert_eq!(migrated_parts(&store), expected(folder));
+    let name = store.spaces().unwrap().remove(0);
+    let write = store.existing_space(name).unwrap().cite("p", ["e"]);
+    assert_eq!(write.unwrap_err().kind(), ErrorKind::ReadOnly);
+    assert!(folder.join("a/CURRENT").exists() && !folder.join("a/log").exists());
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_read_only_old_store_is_readable_until_it_can_be_migrated() {
     let folder = unpack();
     let path = folder.path().join("a");
+    assert_is_whole_and_read_only(Store::options().read_only().open(&path), folder.path());
+
     let read_only = Mount::read_only(&path);
-
-    let error = Store::open(&path).err().unwrap();
-    assert_eq!(error.kind(), ErrorKind::ReadOnly);
-    assert!(error.to_string().contains("format 0"), "{error}");
-
+    assert_is_whole_and_read_only(Store::open(&path), folder.path());
     drop(read_only);
     check(folder.path(), "a", "afterwards");
 

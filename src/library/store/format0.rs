@@ -9,6 +9,8 @@
 //!
 //! The old files are not modified until `FORMAT` is replaced, so an interrupted migration starts
 //! over. Afterwards they are deleted, or kept in `format-0` if some data could not be migrated.
+//!
+//! A store that cannot be written is instead converted in memory, each time that it is opened.
 
 mod files;
 mod members;
@@ -16,7 +18,7 @@ mod record;
 mod rows;
 mod space;
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind as Io};
 use std::iter;
 use std::path::{Path, PathBuf};
@@ -30,7 +32,7 @@ use crate::directory::StoreDir;
 use crate::keys::NETWORK_KEY;
 use crate::platform::{self, LockFile, sync_directory};
 use crate::process::{Access, Local};
-use crate::storage::PanicGuard;
+use crate::storage::{PanicGuard, TemporaryFiles};
 use crate::writer::{Error, ErrorKind, Result};
 
 /// The first line of the old `FORMAT` file. The current format has a space character instead of the
@@ -81,6 +83,30 @@ pub fn refuse(folder: &Path) -> Result<()> {
         return Err(Error::new(ErrorKind::ReadOnly, message));
     }
     Ok(())
+}
+
+/// Returns a read-only copy in memory, if `folder` holds an intact store in format 0.
+pub fn read(folder: &Path) -> Result<Option<Store>> {
+    if !is_old(folder) {
+        return Ok(None);
+    }
+    let _lock = crate::directory::lock(folder)?;
+
+    // sled cannot open a database without writing to it.
+    let temporary = tempfile::tempdir()?;
+    let private = temporary.path().join("store");
+    platform::create_private_directory(&private)?;
+    let copy = private.join("rows");
+    copy_files(&database_dir(folder)?, &copy)?;
+    let rows = Rows::open(&copy, PanicGuard::new(|| ()))?;
+
+    let log = TemporaryFiles::default();
+    let open =
+        |mode| Local::with_log(log.clone()).map(|local| Store::new(Access::private(local), mode));
+    if !copy_spaces(&rows, &open(Mode::ReadWrite)?)? {
+        return Ok(None);
+    }
+    open(Mode::ReadOnly).map(Some)
 }
 
 fn migrate_locked(folder: &Path) -> Result<()> {
@@ -232,8 +258,9 @@ fn copy_spaces(rows: &Rows, store: &Store) -> Result<bool> {
         if damaged > 0 {
             is_complete = false;
             tracing::error!(
-                "space \"{name}\": {damaged} patterns are fully or partly unreadable; peers that \
-                 have them will restore them, and the old files are kept in {BACKUP_DIR}"
+                "space \"{name}\": {damaged} patterns are fully or partly unreadable; after the \
+                 migration, peers that have them will restore them, and the old files are kept in \
+                 {BACKUP_DIR}"
             );
         }
     }
@@ -310,7 +337,8 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
         if entry.file_type()?.is_dir() {
             copy_files(&entry.path(), &to)?;
         } else {
-            fs::copy(entry.path(), to)?;
+            // Unlike `fs::copy`, this gives a writable copy of a read-only file.
+            io::copy(&mut File::open(entry.path())?, &mut File::create(to)?)?;
         }
     }
     Ok(())

@@ -157,16 +157,31 @@ impl OpenOptions {
             Sharing::Shared => Access::share(directory, must_exist, migrate),
             Sharing::Attached => Access::attach(directory),
         };
-        let access = access.map_err(|error| match error.reason() {
-            Some(ErrorReason::PermissionDenied) => with_denial(error, directory),
-            _ => error,
-        })?;
+        let access = match access {
+            Ok(access) => access,
+            Err(error) => return read_unmigrated(directory, error),
+        };
         let store = Store::new(access, self.mode);
         if let (Some(name), Mode::ReadWrite) = (&self.replica, self.mode) {
             take_name(&store, name)?;
         }
         store.watch_claims()?;
         Ok(store)
+    }
+}
+
+/// Handles the `error` of opening a store, whose cause may be a migration that cannot write.
+fn read_unmigrated(directory: &Path, error: Error) -> Result<Store> {
+    let cannot_write =
+        error.kind() == ErrorKind::ReadOnly || error.reason() == Some(ErrorReason::DiskFull);
+    if cannot_write && let Ok(Some(store)) = format0::read(directory) {
+        tracing::warn!(%error, "opening a read-only copy of the store's patterns");
+        return Ok(store);
+    }
+
+    match error.reason() {
+        Some(ErrorReason::PermissionDenied) => Err(with_denial(error, directory)),
+        _ => Err(error),
     }
 }
 

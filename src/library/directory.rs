@@ -11,13 +11,5 @@ pub use self::private_file::PrivateFile;
 #[cfg(test)]
 pub use self::private_file::faults;
 pub use self::store_dir::{
-    Incarnation,
-    StoreDir,
-    lock,
-    no_store,
-    read_only,
-    repair,
-    replace_file,
-    with_denial,
-    with_format_warning, // STUB
+    Incarnation, StoreDir, lock, no_store, read_only, repair, replace_file, with_denial,
 };

@@ -190,12 +190,11 @@ impl Exchanger {
     /// Declares that the folder is a saved remote, which gets the spaces that `policy` sends to
     /// remotes.
     #[doc(hidden)]
-    pub fn set_remote_policy(&mut self, policy: SpacePolicy) -> Result<()> {
+    pub fn set_remote_policy(&mut self, policy: SpacePolicy) {
         if !matches!(&self.remote_policy, Some(old) if old.has_rules_of(&policy)) {
             self.clear_caches();
         }
         self.remote_policy = Some(policy);
-        Ok(())
     }
 
     /// Declares that the folder is a private checkout, whose changes the caller publishes

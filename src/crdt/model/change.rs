@@ -36,7 +36,6 @@ pub enum Change {
     Undo(PatternId, BTreeSet<Dot>),
     /// Adds episodes under a new dot, even those that the pattern cites, so that they survive a
     /// concurrent removal.
-    #[serde(rename = "Add")]
     CiteAgain(PatternId, BTreeSet<EpisodeId>),
 }
 

@@ -279,11 +279,6 @@ impl Entries {
         let episodes = self.0.values().flat_map(|entry| &entry.episodes);
         self.0.len() * ENTRY_BYTES + episodes.map(episode_bytes).sum::<usize>()
     }
-
-    /// Returns the oldest disk format that can represent these entries.
-    pub fn format(&self) -> u32 {
-        self.0.values().map(Entry::format).fold(1, u32::max)
-    }
 }
 
 impl FromIterator<(Dot, Entry)> for Entries {

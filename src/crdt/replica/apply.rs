@@ -15,8 +15,7 @@ use super::error::Result;
 use super::rules::Rule;
 use super::state::{Batch, Replica};
 use super::storage::{
-    InPlace, IndexChange, Place, Places, Position, Record, State, Storage, Stored, Theirs,
-    check_content, places,
+    InPlace, IndexChange, Place, Places, Position, Record, Storage, Stored, check_content, places,
 };
 use crate::model::codec::{Malformed, Sequence, content_digest, event_hash, unique_dot};
 use crate::model::{Actor, Content, Digest, Dot, Event, Hash4, Key, PatternId, Versions};
@@ -339,41 +338,6 @@ impl<S: Storage + ?Sized> Replica<S> {
         Ok(())
     }
 
-    /// The current state of every pattern that changed since a log position. The state is `None`
-    /// for a removed pattern.
-    pub fn changed_since(&self, position: Position) -> Result<Vec<(PatternId, Option<State>)>> {
-        let mut ids = BTreeSet::new();
-        for record in self.records(position, self.storage.log_end()) {
-            match record?.as_deref() {
-                Some(Record::Event { event, .. }) => {
-                    ids.insert(event.pattern.clone());
-                }
-                Some(Record::CatchUp(catch_up)) => {
-                    ids.extend(catch_up.removed.iter().cloned());
-                    for (key, theirs) in &catch_up.patterns {
-                        if let Some(stored) = self.stored(key)? {
-                            ids.insert(stored.pattern);
-                        } else if let Theirs::Fetched(at) = theirs {
-                            // The pattern no longer exists, so take its id from the fetched state,
-                            // which may precede `position`.
-                            ids.extend(self.state_at(*at)?.map(|state| state.pattern));
-                        }
-                    }
-                }
-                // Any pattern may contain renamed events.
-                Some(Record::Fork(events)) if !events.hashes.is_empty() => {
-                    for key in self.keys() {
-                        ids.extend(self.stored(&key)?.map(|stored| stored.pattern));
-                    }
-                }
-                _ => {}
-            }
-        }
-
-        let state = |id: PatternId| Ok((id.clone(), self.state(&self.key(&id))?));
-        ids.into_iter().map(state).collect()
-    }
-
     /// The patterns that the records from `position` on refer to.
     pub fn keys_referenced_since(&self, position: Position) -> Result<BTreeSet<Key>> {
         self.keys_between(position, self.storage.log_end(), Record::referenced_keys)
@@ -460,46 +424,4 @@ fn claimed_digest(event: &Event, content: &Content) -> Option<Digest> {
 /// predecessor hash, which the first event of an ordinary actor never has.
 fn has_unique_dot(event: &Event) -> bool {
     event.dot.counter == 1 && event.previous != Hash4::UNKNOWN
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::{Client, Error, Memory, pull_with};
-    use super::*;
-    use crate::model::{Change, EpisodeId, ReplicaId};
-
-    /// The removal must be reported, or a dump written concurrently would resurrect the pattern.
-    #[test]
-    fn changed_since_reports_a_removal_by_a_catch_up_in_progress() {
-        let id = PatternId::new("p").unwrap();
-        let [first, second] = ["1", "2"].map(|id| BTreeSet::from([EpisodeId::new(id).unwrap()]));
-        let [mut a, mut b] = [1, 2].map(|id| {
-            let storage = Memory::default();
-            Replica::open("space", ReplicaId(id), storage, Box::new(move || id)).unwrap()
-        });
-        let both = Change::CiteMissing(id.clone(), &first | &second);
-        for event in a.write(&both, 0).unwrap() {
-            b.apply(&event).unwrap();
-        }
-        a.write(&Change::Retract(id.clone(), second), 0).unwrap();
-        b.write(&Change::Retract(id.clone(), first), 0).unwrap();
-        b.truncate(b.storage.log_end()).unwrap();
-
-        let mut client = Client::default();
-        let mut position = None;
-        pull_with::<Error>(&mut b, |response| {
-            let Some(response) = response else {
-                return client.pull(&a);
-            };
-            let next = client.receive(&mut a, response);
-            if !a.fetched.is_empty() {
-                position.get_or_insert(a.storage.log_end());
-            }
-            next
-        })
-        .unwrap();
-        a.merge_all().unwrap();
-        assert_eq!(a.len(), 0);
-        assert_eq!(a.changed_since(position.unwrap()).unwrap(), [(id, None)]);
-    }
 }

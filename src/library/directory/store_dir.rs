@@ -317,10 +317,6 @@ fn write_format(directory: &Path, state: &State) -> io::Result<()> {
     )
 }
 
-pub fn with_format_warning<T>(_: &Path, write: impl FnOnce() -> T) -> T {
-    write() // STUB
-}
-
 /// Recreates a damaged or missing `FORMAT` file, with a new identity and the current format. That
 /// skips no upgrade: see `storage/upgrade.rs`. Fails if the log is in a later format.
 pub fn repair(directory: &Path) -> Result<()> {

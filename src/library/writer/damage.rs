@@ -35,8 +35,7 @@ pub struct Damage {
     pub lost: Vec<(SpaceName, Option<PatternId>)>,
     /// The number of patterns for which the index differs from the log.
     /// [`Maintenance::repair`](crate::Maintenance::repair) fixes them.
-    // Not serialized, so that earlier versions can still decode this struct. The caller fetches the
-    // count separately, with `Call::CheckIndex`.
+    // Programs may have stored the serde form, which has no such field.
     #[serde(skip)]
     pub index_mismatches: usize,
 }

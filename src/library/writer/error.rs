@@ -252,11 +252,6 @@ impl Error {
         self.kind == ErrorKind::Closed && !self.is_about_a_drop()
     }
 
-    /// Whether the process that has the store open does not support the call.
-    pub(crate) fn is_unsupported(&self) -> bool {
-        self.reason == Some(ErrorReason::ProcessTooOld)
-    }
-
     #[must_use]
     pub(crate) fn with_reason(mut self, reason: ErrorReason) -> Self {
         self.reason = Some(reason);

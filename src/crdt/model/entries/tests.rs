@@ -84,14 +84,6 @@ fn only_the_newest_opinion_of_a_named_replica_can_be_its_manual_one() {
 }
 
 #[test]
-fn entries_need_the_highest_format_of_any() {
-    let mut entries = citing(&[(2, "a")]);
-    assert_eq!(entries.format(), 1);
-    entries.extend(opinions(&[(Actor(1), ReplicaId(1), 1)]));
-    assert_eq!(entries.format(), 3);
-}
-
-#[test]
 fn the_estimated_size_adds_up_over_entries_and_the_bytes_of_their_episodes() {
     let size = |entries| citing(entries).memory_size();
     assert_eq!(size(&[(1, "abc")]), size(&[(1, "a")]) + 2);

@@ -75,10 +75,6 @@ impl SpacePolicy {
         self.saved == other.saved && self.node == other.node && self.requested == other.requested
     }
 
-    pub(crate) fn check_known(&self) -> Result<()> {
-        Ok(())
-    }
-
     fn running(&self) -> Option<&SortedNames> {
         match &self.node {
             NodeSpaces::Saved => None,

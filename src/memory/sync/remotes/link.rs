@@ -266,7 +266,7 @@ impl Link {
         let count = |store| -> Result<_> {
             let mut exchanger = Exchanger::new(store, &self.directory(), None, None)?;
             let policy = Session::default().policy(store)?;
-            exchanger.set_remote_policy(policy.clone())?;
+            exchanger.set_remote_policy(policy.clone());
             let sent = match &state.versions {
                 Some(sent) if state.key_id == exchanger.key_id() => sent,
                 _ => &BTreeMap::new(),
@@ -437,7 +437,7 @@ impl Link {
             }
         };
         if let Some(policy) = &policy {
-            exchanger.set_remote_policy(policy.clone())?;
+            exchanger.set_remote_policy(policy.clone());
         }
         let digest = if self.unsaved.is_some() {
             exchanger.digest()?.to_string()

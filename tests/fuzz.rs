@@ -27,9 +27,7 @@ use consilience_crdt::model::{
     Change, Content, Digest, Embedding, EpisodeId, Event, Label, NewDescription, Observation,
     PatternId, Ratio, ReplicaId, SpaceName, Text,
 };
-use consilience_crdt::replica::{
-    Client, Error, Next, Protocol, Replica, Request, Response, Server, Storage,
-};
+use consilience_crdt::replica::{Client, Error, Next, Replica, Request, Response, Server, Storage};
 use consilience_sim::Random;
 use serde::{Deserialize, Serialize};
 
@@ -44,20 +42,21 @@ const PULLS: usize = 8;
 /// Logs with more events per actor than this are too slow to repair while fuzzing.
 const EVENTS_MAX: u64 = 1 << 16;
 
-/// Delivers each frame both as a request and as a response, with each protocol. The replica must
-/// handle or reject it, and remain consistent.
+/// Delivers each frame both as a request and as a response. The replica must handle or reject it,
+/// and remain consistent.
 pub fn frames(input: &[u8]) {
-    for protocol in [Protocol::V7, Protocol::V8, Protocol::V9] {
-        frames_of(protocol, input);
+    for skips_checks in [false, true] {
+        frames_of(skips_checks, input);
     }
 }
 
-fn frames_of(protocol: Protocol, mut input: &[u8]) {
+/// With `skips_checks`, each pull has already found a difference when its first response arrives.
+fn frames_of(skips_checks: bool, mut input: &[u8]) {
     let mut node = Node::with_patterns(1);
     let replica = &mut node.replicas[0];
     let mut requests = Assembler::default();
     let mut responses = Assembler::default();
-    let mut client = Client::new(protocol);
+    let mut client = Client::default();
     let mut server = Server::default();
 
     while let Some(frame) = next_frame(&mut input) {
@@ -77,14 +76,21 @@ fn frames_of(protocol: Protocol, mut input: &[u8]) {
             Ok(Some(response)) => {
                 assert_eq!(round_trip(&response, Compression::LZ4), response);
                 if client.is_idle() {
-                    client.pull(replica).unwrap();
+                    let next = client.pull(replica).unwrap();
+                    if skips_checks
+                        && let Next::Send(requests) = next
+                        && let [Request::Check { .. }] = requests[..]
+                    {
+                        let differs = Response::Buckets(vec![0; 8]);
+                        client.receive(replica, differs).unwrap();
+                    }
                 }
                 match client.receive(replica, response) {
                     Ok(Next::Done(_)) => replica.merge_all().unwrap(),
                     Ok(Next::Send(_) | Next::Wait) => {}
                     Err(error) => {
                         assert!(!matches!(error, Error::Storage(_)), "{error}");
-                        client = Client::new(protocol);
+                        client = Client::default();
                     }
                 }
             }
@@ -95,22 +101,21 @@ fn frames_of(protocol: Protocol, mut input: &[u8]) {
     node.check();
 }
 
-/// Treats the input as a sync stream of the newest protocol, with its compression, batches and
-/// control messages. Requests go to a replica, and all other messages to the state machine of a
-/// node. Both must handle or reject each message. The body of each frame also serves as gossip on
-/// the shared topic.
+/// Treats the input as a sync stream, with its compression, batches and control messages. Requests
+/// go to a replica, and all other messages to the state machine of a node. Both must handle or
+/// reject each message. The body of each frame also serves as gossip on the shared topic.
 #[cfg(feature = "net")]
 pub fn streams(mut input: &[u8]) {
-    use consilience::net::PROTOCOLS;
+    use consilience::net::COMPRESSION;
     use consilience::net::proto::wire::StreamMessage;
 
     let compression = Compression {
         decompress: |block, length| {
-            let bytes = (PROTOCOLS[0].1.compression().decompress)(block, length)?;
+            let bytes = (COMPRESSION.decompress)(block, length)?;
             assert!(bytes.len() <= codec::FRAME_MAX, "{} bytes", bytes.len());
             Some(bytes)
         },
-        ..PROTOCOLS[0].1.compression()
+        ..COMPRESSION
     };
     let mut node = Node::with_patterns(1);
     let mut overlay = overlay::Overlay::start();
@@ -133,7 +138,6 @@ pub fn streams(mut input: &[u8]) {
         match message {
             StreamMessage::Hello(hello) => overlay.receive_hello(hello),
             StreamMessage::Offer(offer) => overlay.receive_offer(offer),
-            StreamMessage::EarlierHello(hello) => overlay.receive_earlier_hello(hello),
             StreamMessage::Control(message) => overlay.receive(message),
             StreamMessage::Request(space, request) => requests.push((space, request)),
             StreamMessage::Batch(batch) => requests = batch,

@@ -44,7 +44,6 @@ pub use events::BatchOutcome;
 pub use memory::Index;
 pub use memory::{Archive, Memory};
 pub use pull::client::Client;
-pub use pull::message::Protocol;
 pub use pull::message::{Abridgement, Listing, Piece};
 pub use pull::message::{Next, Outcome, Request, Response, VersionRow};
 pub use pull::server::{Server, pull_with};

@@ -37,4 +37,4 @@ pub use self::api::Config;
 pub use self::connection_settings::ConnectionSettings;
 pub use self::transport::listening_addresses;
 #[cfg(feature = "internals")]
-pub use self::transport::{PROTOCOLS, Version, gossip_message};
+pub use self::transport::{COMPRESSION, gossip_message};

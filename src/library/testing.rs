@@ -2,7 +2,7 @@
 //! that a store otherwise does in the background, which is pulls and erasures.
 
 use consilience_crdt::model::SpaceName;
-use consilience_crdt::replica::{Client, Error, Next, Outcome, Protocol, Replica, Server};
+use consilience_crdt::replica::{Client, Error, Next, Outcome, Replica, Server};
 
 use crate::process::{Access, Local};
 use crate::storage::TemporaryFiles;
@@ -36,7 +36,7 @@ pub fn pull(to: &Store, from: &Store, space: &SpaceName, responses_max: usize) -
 
     let mut server = Server::default();
     let (mut next, mut client) = to.run(space, |replica| {
-        let mut client = Client::new(Protocol::V9);
+        let mut client = Client::default();
         Ok((client.pull(replica)?, client))
     })?;
     for _ in 0..responses_max {

@@ -6,8 +6,7 @@ use std::ops::Range;
 use consilience_crdt::model::codec::{FRAME_MAX, Sequence, digest, encode, frames};
 use consilience_crdt::model::{Actor, Change, Dot, Entry, EpisodeId, Versions};
 use consilience_crdt::replica::{
-    Error, Memory, Next, Outcome, Piece, Protocol, Replica, Request, Response, Rule, State,
-    Storage, without,
+    Error, Memory, Next, Outcome, Piece, Replica, Request, Response, Rule, State, Storage, without,
 };
 
 use crate::support::{Link, ask, copy, describe, pattern, replica, text};
@@ -54,11 +53,10 @@ fn add_and_compact(server: &mut Replica<Memory>) {
 /// Runs a catch-up, and calls `before_request` whenever the client sends one. Returns the bytes
 /// that the client has received.
 fn catch_up(
-    protocol: Protocol,
     [client, server]: [&mut Replica<Memory>; 2],
     mut before_request: impl FnMut(&Request, &mut Replica<Memory>, &mut Replica<Memory>),
 ) -> usize {
-    let mut link = Link::new(protocol);
+    let mut link = Link::default();
     let mut bytes = 0;
     let mut next = link.client.pull(client).unwrap();
     while !matches!(next, Next::Done(_)) {
@@ -76,13 +74,13 @@ fn catch_up(
 
 #[test]
 fn a_catch_up_transfers_at_most_a_tenth_of_the_changed_beliefs() {
-    let cost = |protocol, is_busy: bool| {
+    let cost = |is_busy: bool| {
         let [mut client, mut server] = pair(1000, 200);
         let whole = Link::default().pull(&mut replica(3), &mut server).1;
         add_and_compact(&mut server);
 
         let mut number = 2_000_000;
-        let bytes = catch_up(protocol, [&mut client, &mut server], |_, _, server| {
+        let bytes = catch_up([&mut client, &mut server], |_, _, server| {
             for belief in (0..BELIEFS).filter(|_| is_busy) {
                 number += 1;
                 cite(server, belief, number..number + 1);
@@ -92,7 +90,7 @@ fn a_catch_up_transfers_at_most_a_tenth_of_the_changed_beliefs() {
         100 * bytes / whole.received
     };
     for is_busy in [false, true] {
-        assert!(cost(Protocol::V8, is_busy) <= 10 && cost(Protocol::V7, is_busy) >= 90);
+        assert!(cost(is_busy) <= 10);
     }
 }
 
@@ -108,15 +106,11 @@ fn concurrent_retractions_from_one_entry_both_persist() {
         add_and_compact(&mut server);
 
         let mut is_due = is_late;
-        catch_up(
-            Protocol::V8,
-            [&mut client, &mut server],
-            |request, _, server| {
-                if matches!(request, Request::Finish { .. }) && std::mem::take(&mut is_due) {
-                    retract(server, 0, 2);
-                }
-            },
-        );
+        catch_up([&mut client, &mut server], |request, _, server| {
+            if matches!(request, Request::Finish { .. }) && std::mem::take(&mut is_due) {
+                retract(server, 0, 2);
+            }
+        });
         let kept = client.entries(&pattern("0")).unwrap().episodes();
         server.pull_from(&mut client).unwrap();
         kept.len() == 9
@@ -136,15 +130,11 @@ fn only_the_belief_with_a_missed_retraction_is_sent_in_full_and_only_once() {
     retract(&mut server, 0, 2);
     add_and_compact(&mut server);
 
-    let bytes = catch_up(
-        Protocol::V8,
-        [&mut client, &mut server],
-        |request, _, server| {
-            if let Request::Finish { .. } = request {
-                cite(server, 0, 2_000_000..2_000_001);
-            }
-        },
-    );
+    let bytes = catch_up([&mut client, &mut server], |request, _, server| {
+        if let Request::Finish { .. } = request {
+            cite(server, 0, 2_000_000..2_000_001);
+        }
+    });
     assert_eq!(client.root().unwrap(), server.root().unwrap());
     assert!(bytes < whole.received / BELIEFS * 3 / 2, "{bytes}");
 }
@@ -156,7 +146,7 @@ fn a_client_with_a_lost_pattern_asks_for_whole_states() {
     client.pull_from(&mut server).unwrap();
     client.lose_contents(client.key(&pattern("0"))).unwrap();
     add_and_compact(&mut server);
-    catch_up(Protocol::V8, [&mut client, &mut server], |request, _, _| {
+    catch_up([&mut client, &mut server], |request, _, _| {
         let may_abridge = matches!(
             request,
             Request::Finish {
@@ -273,7 +263,7 @@ fn an_abridged_state_can_have_several_pieces() {
     let whole = Link::default().pull(&mut replica(3), &mut server).1;
     add_and_compact(&mut server);
 
-    let bytes = catch_up(Protocol::V8, [&mut client, &mut server], |_, _, _| {});
+    let bytes = catch_up([&mut client, &mut server], |_, _, _| {});
     assert_eq!(client.root().unwrap(), server.root().unwrap());
     assert!(bytes < whole.received / 4, "{bytes} of {whole:?}");
 }

@@ -2,8 +2,8 @@
 
 use consilience_crdt::model::{Actor, Change, Digest, Hash4};
 use consilience_crdt::replica::{
-    Client, Error, Memory, Next, Outcome, Protocol, Replica, Request, Response, Rule, Server,
-    VersionRow, without,
+    Client, Error, Memory, Next, Outcome, Replica, Request, Response, Rule, Server, VersionRow,
+    without,
 };
 
 use crate::support::{Link, ask, copy, episodes, pattern, replica, with_past_writers};
@@ -23,16 +23,15 @@ fn pair(actors: u64) -> [Replica<Memory>; 2] {
 
 #[test]
 fn a_reconnection_that_missed_nothing_costs_the_same_at_any_age() {
-    let cost = |protocol, actors| {
+    let cost = |actors| {
         let [mut a, mut b] = pair(actors);
-        let mut link = Link::new(protocol);
+        let mut link = Link::default();
         let (outcome, cost) = link.pull(&mut a, &mut b);
         assert_eq!((outcome, cost.round_trips), (EQUAL, 1));
         (cost.bytes(), link.server.client().dots.len())
     };
-    assert_eq!(cost(Protocol::V8, 1500), cost(Protocol::V8, 1));
-    assert_eq!(cost(Protocol::V8, 1500).1, 0, "the server keeps nothing");
-    assert!(cost(Protocol::V7, 1500).0 > 100 * cost(Protocol::V7, 1).0);
+    assert_eq!(cost(1500), cost(1));
+    assert_eq!(cost(1500).1, 0, "the server keeps nothing");
 }
 
 #[test]
@@ -100,14 +99,6 @@ fn both_replicas_can_change_between_a_check_and_its_pull() {
 }
 
 #[test]
-fn a_client_for_another_process_sends_no_check() {
-    let Next::Send(requests) = Client::default().pull(&pair(1)[0]).unwrap() else {
-        panic!("no request")
-    };
-    assert!(matches!(requests[..], [Request::Pull { .. }]));
-}
-
-#[test]
 fn a_pull_with_wrong_buckets_is_refused_and_changes_nothing() {
     let fork = VersionRow {
         actor: Actor(7),
@@ -144,7 +135,7 @@ fn an_invalid_answer_to_a_check_is_refused() {
         .chain([Response::Done { has_all: true }])
     {
         let [mut a, _] = pair(1);
-        let mut client = Client::new(Protocol::V8);
+        let mut client = Client::default();
         client.pull(&a).unwrap();
         let result = client.receive(&mut a, response);
         assert!(matches!(result, Err(Error::Unexpected(_))), "{result:?}");

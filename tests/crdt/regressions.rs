@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use consilience_crdt::model::{Change, EPISODES_MAX, EpisodeId, Invalid, Observation, Ratio};
-use consilience_crdt::replica::{Applied, Error, Protocol};
+use consilience_crdt::replica::{Applied, Error};
 
 use crate::support::{Link, copy, episodes, observe, pattern, replica, with_past_writers};
 
@@ -79,28 +79,23 @@ fn a_merge_succeeds_even_if_its_result_exceeds_the_limits() {
 #[test]
 #[ignore = "slow"]
 fn one_write_after_100_000_writers_costs_a_few_kilobytes() {
-    // Version 8 has to find the changed row, but does not send 1.5 MB for the first pull.
-    for (protocol, first_max, next_max) in [
-        (Protocol::V7, usize::MAX, 3_000),
-        (Protocol::V8, 100, 10_000),
-    ] {
-        let mut a = with_past_writers(1, 100_000);
-        let mut b = copy(&a, 2);
-        let mut link = Link::new(protocol);
-        let (_, first) = link.pull(&mut b, &mut a);
+    // The second pull has to find the changed row, but the first does not send 1.5 MB of rows.
+    let mut a = with_past_writers(1, 100_000);
+    let mut b = copy(&a, 2);
+    let mut link = Link::default();
+    let (_, first) = link.pull(&mut b, &mut a);
 
-        let events = a
-            .write(&observe("new", &["e"], "rain", &[1.0; 384]), 1)
-            .unwrap();
-        let (_, next) = link.pull(&mut b, &mut a);
-        println!("{protocol:?}: first {first:?}, then {next:?}");
-        assert_eq!(a.root().unwrap(), b.root().unwrap());
-        assert!(first.bytes() <= first_max && next.bytes() <= next_max);
+    let events = a
+        .write(&observe("new", &["e"], "rain", &[1.0; 384]), 1)
+        .unwrap();
+    let (_, next) = link.pull(&mut b, &mut a);
+    println!("first {first:?}, then {next:?}");
+    assert_eq!(a.root().unwrap(), b.root().unwrap());
+    assert!(first.bytes() <= 100 && next.bytes() <= 10_000);
 
-        // Gossip delivers the event without a version vector.
-        let mut c = copy(&b, 3);
-        assert_eq!(c.apply(&events[0]).unwrap(), Applied::Known);
-    }
+    // Gossip delivers the event without a version vector.
+    let mut c = copy(&b, 3);
+    assert_eq!(c.apply(&events[0]).unwrap(), Applied::Known);
 }
 
 #[test]

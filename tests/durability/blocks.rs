@@ -13,7 +13,7 @@ use consilience_crdt::model::{
     Removed, ReplicaId, SpaceName,
 };
 use consilience_crdt::replica::{
-    Client, Memory, Next, Protocol, Replica, Request, Rule, Storage, pull_with, without,
+    Client, Memory, Next, Replica, Request, Rule, Storage, pull_with, without,
 };
 use consilience_sim::{CrashingIndex, Random};
 
@@ -217,7 +217,7 @@ impl History {
         }
         self.model.pull_from(&mut self.peer)?;
 
-        let mut client = Client::new(Protocol::V8);
+        let mut client = Client::default();
         pull_with(&mut self.peer, |response| match response {
             None => client.pull(&self.node.replica),
             Some(response) => client.receive(&mut self.node.replica, response),
@@ -524,10 +524,11 @@ fn pulls_leave_out_a_suspended_root_until_it_is_resumed() -> Result {
         has_root
     };
 
-    let mut client = Client::new(Protocol::V8);
+    let mut client = Client::default();
     assert!(!sends_root(&mut client, &mut node));
     assert_eq!(node.replica.known_root(), None);
-    assert!(sends_root(&mut Client::new(Protocol::V7), &mut node));
+    // Computing the root for another purpose does not resume it.
+    node.replica.root()?;
     assert!(!sends_root(&mut client, &mut node));
 
     // A few pulls carry the root, although the pattern has changed again and the peer is behind.

@@ -8,8 +8,7 @@ use consilience::storage::{
 };
 use consilience_crdt::model::{Change, ReplicaId, SpaceName};
 use consilience_crdt::replica::{
-    Client, DAMAGED_LOG, Erased, ErasedPatterns, Next, Outcome, Protocol, Replica, Response,
-    Server, Storage,
+    Client, DAMAGED_LOG, Erased, ErasedPatterns, Next, Outcome, Replica, Response, Server, Storage,
 };
 use consilience_sim::Random;
 use itertools::Itertools;
@@ -94,7 +93,7 @@ fn pull(nodes: &mut [Node], to: usize, from: usize) -> Outcome {
 /// Like [`pull`], but calls `before` with the client before it receives each response, and leaves
 /// the merge unfinished.
 fn pull_slowly(to: &mut Node, from: &mut Node, mut before: impl FnMut(&mut Node, &Response)) {
-    let mut client = Client::new(Protocol::V9);
+    let mut client = Client::default();
     let mut server = Server::default();
     let mut next = client.pull(&to.replica).unwrap();
     loop {

@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use consilience::net::PeerId;
-use consilience::net::proto::wire::{ControlMessage, EarlierHello, Hello, Offer};
+use consilience::net::proto::wire::{ControlMessage, Hello, Offer};
 use consilience::net::proto::{
-    Action, ClusterKey, Connected, ConnectionId, ControlLevel, Input, Job, JobResult, Now,
-    OfferReceiver, OfferUpdate, Output, Saved, Setup, SpaceState, State, TICK,
+    Action, ClusterKey, Connected, ConnectionId, Input, Job, JobResult, Now, OfferReceiver,
+    OfferUpdate, Output, Saved, Setup, SpaceState, State, TICK,
 };
 use consilience_crdt::model::codec::Compression;
 use consilience_crdt::model::{ReplicaId, SpaceName};
@@ -54,7 +54,11 @@ impl Overlay {
         }
         overlay.add(VICTIM);
         overlay.add(BYSTANDER);
-        overlay.receive_earlier_hello(EarlierHello::default());
+        overlay.receive_hello(Hello::default());
+        overlay.receive_offer(Offer {
+            changes: Vec::new(),
+            is_complete: true,
+        });
         overlay.wait(1);
         overlay
     }
@@ -65,13 +69,6 @@ impl Overlay {
 
     pub fn receive_offer(&mut self, offer: Offer) {
         if let Ok(offer) = self.streams[usize::from(HOSTILE)].receive(offer) {
-            self.handle(VICTIM, Input::Offer(peer_id(HOSTILE), offer));
-        }
-    }
-
-    pub fn receive_earlier_hello(&mut self, hello: EarlierHello) {
-        if let Ok((hello, offer)) = self.streams[usize::from(HOSTILE)].receive_earlier(hello) {
-            self.receive_hello(hello);
             self.handle(VICTIM, Input::Offer(peer_id(HOSTILE), offer));
         }
     }
@@ -113,7 +110,7 @@ impl Overlay {
             key: KEY,
             entry_points: Vec::new(),
             space_filter: None,
-            stored_spaces: vec![(SpaceName::new("space").unwrap(), SpaceState::Filled)],
+            stored_spaces: vec![(SpaceName::new("space").unwrap(), SpaceState::Used)],
             saved: Saved::default(),
             seed: node.into(),
             disabled: None,
@@ -140,7 +137,7 @@ impl Overlay {
                 connection,
                 listen_addresses: Vec::new(),
             },
-            Input::ControlStream(peer, ControlLevel::Subscriptions),
+            Input::OutboundStream(peer),
         ];
         self.queue.extend(inputs.map(|input| (node, input)));
     }

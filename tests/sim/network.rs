@@ -7,8 +7,7 @@
 //! [`Rebalancing`] each has its own set.
 //!
 //! Not simulated: mDNS, address changes, clock jumps, hostile peers, paused spaces, erasure
-//! requests, catch-ups, and the loss of gossip subscriptions. A node of an earlier version differs
-//! only in its streams.
+//! requests, catch-ups, and the loss of gossip subscriptions.
 
 mod calls;
 mod checks;

@@ -30,7 +30,7 @@ const EXERCISED: [&str; 20] = [
     "polls that found changes",
     "refused dials",
     "streams reset",
-    "streams without polls",
+    "overflowing polls",
 ];
 /// Each planted bug must be found within this many histories.
 const SEARCH_SEEDS: u64 = 200;
@@ -361,7 +361,6 @@ fn new_spaces_reach_their_nodes_although_lists_are_cut_and_late() {
     for event in [
         "cuts between pages",
         "first syncs",
-        "hellos of earlier versions",
         "late pages",
         "pauses between pages",
         "replicas dropped",
@@ -376,14 +375,6 @@ fn new_spaces_reach_their_nodes_although_lists_are_cut_and_late() {
 #[ignore = "slow, but part of .ci/run"]
 fn spaces_that_are_added_and_dropped_lose_no_write_in_many_histories() {
     for seed in seeds(200, 200) {
-        assert_rebalances(sign_ups(seed));
-    }
-}
-
-#[test]
-#[ignore = "slow"]
-fn barriers_and_replica_counts_cover_the_spaces_that_an_earlier_version_no_longer_lists() {
-    for seed in [5_000_542, 5_000_736] {
         assert_rebalances(sign_ups(seed));
     }
 }

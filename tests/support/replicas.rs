@@ -5,9 +5,7 @@ use consilience_crdt::model::{
     Change, Embedding, EpisodeId, Label, Metadata, NewDescription, Observation, PatternId, Ratio,
     ReplicaId, Text,
 };
-use consilience_crdt::replica::{
-    Client, Memory, Next, Outcome, Protocol, Replica, Response, Server,
-};
+use consilience_crdt::replica::{Client, Memory, Next, Outcome, Replica, Response, Server};
 
 use super::Random;
 
@@ -151,25 +149,13 @@ pub fn ask(server: &mut Server, peer: &mut Replica<Memory>, next: Next) -> Respo
 }
 
 /// The client and server ends of a connection.
+#[derive(Default)]
 pub struct Link {
     pub client: Client,
     pub server: Server,
 }
 
-impl Default for Link {
-    fn default() -> Self {
-        Self::new(Protocol::V9)
-    }
-}
-
 impl Link {
-    pub fn new(protocol: Protocol) -> Self {
-        Self {
-            client: Client::new(protocol),
-            server: Server::default(),
-        }
-    }
-
     /// Pulls everything from a peer, and counts the bytes of all frames.
     pub fn pull(
         &mut self,

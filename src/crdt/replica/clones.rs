@@ -255,8 +255,8 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 }
 
-/// Builds the record that makes the events of `actor` after `own` foreign. The record is encoded as
-/// an empty hash list, which earlier versions ignore.
+/// Builds the record that makes the events of `actor` after `own` foreign. Logs store that as an
+/// empty hash list.
 pub(super) fn foreign(actor: Actor, own: u64) -> Record {
     Record::OldHashes(vec![EventHashes {
         actor,

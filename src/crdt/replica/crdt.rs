@@ -12,7 +12,7 @@ use super::apply::{Applied, Verified};
 use super::error::{Error, Result};
 use super::memory::Memory;
 use super::pull::client::Client;
-use super::pull::message::{Outcome, Protocol};
+use super::pull::message::Outcome;
 use super::pull::server::pull_with;
 use super::state::Replica;
 use super::storage::Storage;
@@ -22,7 +22,7 @@ impl<S: Storage> Replica<S> {
     /// Pulls from `peer` in process, with the same protocol that nodes use over the network, and
     /// completes any merge.
     pub fn pull_from<T: Storage>(&mut self, peer: &mut Replica<T>) -> Result<Outcome> {
-        let mut client = Client::new(Protocol::V9).without_size_limit();
+        let mut client = Client::default().without_size_limit();
         let outcome = pull_with(peer, |response| match response {
             None => client.pull(self),
             Some(response) => client.receive(self, response),

@@ -464,8 +464,7 @@ fn changed_spaces(writer: &Writer, cursor: &mut JournalCursor) -> StoredSpaces {
             _ if writer.is_dropped(&space) => SpaceState::Dropped,
             None => SpaceState::Missing,
             Some(view) if view.is_unused => SpaceState::Blank,
-            Some(view) if view.patterns == 0 => SpaceState::Empty,
-            Some(_) => SpaceState::Filled,
+            Some(_) => SpaceState::Used,
         };
         (space, state)
     };

@@ -2,8 +2,8 @@
 //! that were chosen, added or paused. A damaged file is reported and left in place.
 //!
 //! The default [`Policy`] shares everything, so a file that is missing or outdated must not decide
-//! it. Both JSON files hold a numbered copy, and the newer copy restores the other file. Earlier
-//! versions drop the copy when they write a file, whose content then counts as it is.
+//! it. Both JSON files hold a numbered copy, and the newer copy restores the other file. The
+//! content of a file without a copy counts as it is.
 
 use std::io;
 use std::path::PathBuf;
@@ -18,8 +18,7 @@ use crate::process::Admission;
 use crate::spaces::SavedSpaces;
 use crate::writer::{Error, Result};
 
-/// The file that holds [`Saved::spaces`]. Older versions would omit that field when they rewrite
-/// [`PEERS`].
+/// The file that holds [`Saved::spaces`].
 const SPACES: &str = "spaces.json";
 
 /// The spaces that the node shares, and the peers that may have them.
@@ -92,7 +91,7 @@ impl Contents {
             (Some(own), Some(other)) if other.revision > own.revision => {
                 spaces.clone_from(&other.spaces);
             }
-            // An earlier version cannot resume a space without writing both files.
+            // Resuming a space rewrites both files, so the pauses in the other copy still hold.
             (None, Some(other)) => spaces.paused.extend(other.spaces.paused.iter().cloned()),
             _ => {}
         }

@@ -37,10 +37,10 @@ pub mod wire;
 pub use self::context::Safeguard;
 pub use self::ids::{CallId, ConnectionId, DialId};
 pub use self::input::{
-    Attempt, Command, Connected, ControlLevel, Counterpart, Encounter, Input, JobResult,
-    MemberList, Polled, PullResult, Pulled, SpaceState, StoredSpaces, Transfer,
+    Attempt, Command, Connected, Counterpart, Encounter, Input, JobResult, MemberList, Polled,
+    PullResult, Pulled, SpaceState, StoredSpaces, Transfer,
 };
-pub use self::membership::key::{ClusterKey, Keys};
+pub use self::membership::key::{ClusterKey, Keys, TopicSet};
 pub use self::membership::members::MEMBERS_MAX;
 pub use self::membership::ticket::{Invitation, SharedTicket, Ticket, TicketKind};
 pub use self::node::Setup;
@@ -53,8 +53,6 @@ pub use self::state::{State, TICK};
 pub use self::sync::offer::OfferUpdate;
 pub use self::sync::offer::{OfferReceiver, OfferSender, Offered};
 pub use self::sync::progress::Comparison;
-#[cfg(test)]
-pub use self::sync::topics::SUBSCRIBED_MAX;
-pub use self::sync::topics::{Subscription, Topic};
+pub use self::sync::topics::{SUBSCRIBED_MAX, Subscription, Topic};
 pub use self::sync::tracker::Tracker;
 pub use self::time::Now;

@@ -71,7 +71,7 @@ impl Ticket {
     }
 
     /// Sets or removes the name of a place through which the cluster also syncs, such as a git URL.
-    /// The library only carries the text. Earlier versions refuse a ticket that has one.
+    /// The library only carries the text.
     #[must_use]
     pub fn with_remote(&self, remote: Option<&str>) -> Self {
         self.changed(|content| content.remote = remote.map(Into::into))

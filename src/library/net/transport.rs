@@ -54,7 +54,7 @@ use self::meter::Meter;
 use self::outbound::Work;
 use self::swarm::{Behaviour, BehaviourEvent};
 #[cfg(feature = "internals")]
-pub use self::sync::{PROTOCOLS, Version};
+pub use self::sync::COMPRESSION;
 use self::tasks::Tasks;
 use super::error::cannot_start;
 use super::proto::links::address::port;
@@ -122,10 +122,8 @@ impl Transport {
 
         let mut tasks = Tasks::default();
         let mut control = swarm.behaviour().streams.new_control();
-        for (protocol, version) in sync::PROTOCOLS {
-            let incoming = control.accept(protocol).map_err(cannot_start)?;
-            tasks.spawn(inbound::accept(incoming, shared.clone(), version));
-        }
+        let incoming = control.accept(sync::PROTOCOL).map_err(cannot_start)?;
+        tasks.spawn(inbound::accept(incoming, shared.clone()));
         let incoming = control
             .accept(clone_handshake::PROTOCOL)
             .map_err(cannot_start)?;
@@ -310,13 +308,9 @@ impl Transport {
                 }
                 return vec![input];
             }
-            Event::SyncStream {
-                peer,
-                stream,
-                version,
-            } => {
+            Event::SyncStream { peer, stream } => {
                 if state.is_connected(&peer) {
-                    self.links.serve(peer, stream, version);
+                    self.links.serve(peer, stream);
                 }
                 return vec![Input::InboundStream(peer)];
             }

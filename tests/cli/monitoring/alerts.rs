@@ -20,7 +20,7 @@ use super::TOKEN;
 use crate::mount::Mount;
 use crate::operations::damage;
 use crate::sync::hostile::member::Target;
-use crate::sync::hostile::wire::Protocol;
+use crate::sync::hostile::wire::VERSION;
 use crate::{Served, assert_installed, consilience, fails, json, ok, shim, until};
 
 const RULES: &str = include_str!("../../../examples/prometheus/alerts.yml");
@@ -242,14 +242,15 @@ fn missing_peer(node: &Node, peer: &Node) {
     node.has_no_alerts();
 }
 
-/// The peer is a stand-in that speaks only the first protocol, which cannot carry texts.
+/// The peer is a stand-in that speaks only the previous version of the sync protocol.
 fn outdated_peer(node: &Node, _: &Node) {
     let served = node.serve(&[]);
     ok(&node.store(), &["observe", "rain", "--text", "a text"]);
     node.has_no_alerts();
 
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let target = Target::new(&node.key_file(), served.address(), Protocol::OLDEST);
+    let mut target = Target::new(&node.key_file(), served.address());
+    target.version = VERSION - 1;
     runtime.spawn(async move {
         let _member = target.connect().await.unwrap();
         std::future::pending::<()>().await;

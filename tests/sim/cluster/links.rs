@@ -6,15 +6,10 @@
 
 use consilience_crdt::model::Event;
 use consilience_crdt::model::codec::frames;
-use consilience_crdt::replica::{
-    Applied, Client, Next, Outcome, Protocol, Replica, Request, Response,
-};
+use consilience_crdt::replica::{Applied, Next, Outcome, Replica, Request, Response};
 
 use super::{Cluster, End, Link, Process, Result, Task, pair};
 use crate::disk::Medium;
-
-/// One in this many connections uses the earlier protocol, unless the plan controls every message.
-const EARLIER_LINKS: u64 = 4;
 
 impl<M: Medium> Cluster<M> {
     fn is_reachable(&self, a: usize, b: usize) -> bool {
@@ -59,18 +54,9 @@ impl<M: Medium> Cluster<M> {
         }
 
         self.scheduled += 1;
-        let is_earlier = !self.network.is_manual && self.scheduled.is_multiple_of(EARLIER_LINKS);
-        let protocol = if is_earlier {
-            Protocol::V7
-        } else {
-            Protocol::V9
-        };
         let new_link = || Link {
             number: self.scheduled,
-            ends: [(); 2].map(|()| End {
-                client: Client::new(protocol),
-                ..End::default()
-            }),
+            ends: [End::default(), End::default()],
             last_arrival: [0; 2],
             hostile: None,
         };

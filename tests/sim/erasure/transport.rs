@@ -9,7 +9,7 @@ use consilience::exchange::protocol::{
 };
 use consilience_crdt::model::{SpaceName, Versions};
 use consilience_crdt::replica::{
-    BatchOutcome, Client, Error, Next, Outcome, Protocol, Replica, Response, Server, VersionRow,
+    BatchOutcome, Client, Error, Next, Outcome, Replica, Response, Server, VersionRow,
 };
 
 use super::{History, Result, member_list};
@@ -93,7 +93,7 @@ impl History {
             node,
             peer,
             space: space.clone(),
-            client: Client::new(Protocol::V9),
+            client: Client::default(),
             server: Server::default(),
             in_flight: None,
         })

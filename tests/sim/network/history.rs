@@ -41,8 +41,8 @@ pub struct Faults {
     pub failed_saves: u64,
     /// Requests and replies of barriers that are lost along with their stream.
     pub lost_barrier_messages: u64,
-    /// Streams without polls, like those to an earlier version.
-    pub earlier_streams: u64,
+    /// Streams whose polls name no spaces, as if too many had changed.
+    pub overflowing_polls: u64,
     /// See [`PlantedBug::ConfirmWhileFenced`](super::PlantedBug::ConfirmWhileFenced).
     pub confirms_while_fenced: bool,
     pub offers: OfferFaults,
@@ -62,7 +62,7 @@ impl Faults {
             failed_tasks: random.pick(&[0, 0, 1, 5]),
             failed_saves: random.pick(&[0, 5, 30]),
             lost_barrier_messages: 0,
-            earlier_streams: 10,
+            overflowing_polls: 10,
             confirms_while_fenced: false,
             offers: OfferFaults::NONE,
             side: BTreeSet::new(),

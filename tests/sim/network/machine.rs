@@ -31,8 +31,6 @@ pub struct Machine {
     pub is_dialable: bool,
     /// While a machine is off, dials time out instead of being refused.
     pub is_powered: bool,
-    /// Whether its hellos, and those that it accepts, have to list all spaces.
-    pub is_earlier: bool,
     /// The time that its link takes to send one frame of a long answer.
     pub frame_time: Duration,
     pub files: Files,
@@ -101,7 +99,6 @@ impl Machine {
             address: tcp(Ipv4Addr::new(198, 18, high, low).into(), PORT),
             is_dialable: true,
             is_powered: true,
-            is_earlier: false,
             frame_time: FRAME_TIME,
             files,
             store,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use consilience::net::proto::wire::{HelloLimit, OFFER_PAGE, StreamMessage};
+use consilience::net::proto::wire::{OFFER_PAGE, StreamMessage};
 use consilience::net::proto::{Input, OfferSender};
 use consilience_crdt::model::SpaceName;
 use libp2p::PeerId;
@@ -12,12 +12,6 @@ use super::Simulation;
 use super::driver::Event;
 use super::streams::{Frame, Stream};
 
-/// So few spaces fit in the hello of an earlier version that they always take turns.
-const EARLIER_LIMIT: HelloLimit = HelloLimit {
-    spaces: 8,
-    applications: Some(usize::MAX),
-    has_unused: true,
-};
 /// The longest pause between two pages, and the longest delay of a late one, in milliseconds.
 const PAUSE_MS: u64 = 600;
 const LATE_MS: u64 = 10_000;
@@ -61,26 +55,16 @@ pub struct Newcomer {
 }
 
 impl Simulation {
-    /// The limit of the hellos between two nodes, which applies if either has an earlier version.
-    fn hello_limit(&self, a: usize, b: usize) -> Option<HelloLimit> {
-        (self.machines[a].is_earlier || self.machines[b].is_earlier).then_some(EARLIER_LIMIT)
-    }
-
     /// Prepares an outbound stream that has just opened.
-    pub(super) fn begin_offers(&mut self, node: usize, peer: PeerId, stream: Stream) {
-        let remote = self.running(node).connections[&stream.connection]
-            .remote
-            .node;
-        let limit = self.hello_limit(node, remote);
+    pub(super) fn begin_offers(&mut self, node: usize, peer: PeerId) {
         let OfferFaults {
             page_size, resumes, ..
         } = self.faults.offers;
 
         let sender = &mut self.link(node, peer).offers;
         if sender.is_none() || !resumes {
-            *sender = Some(OfferSender::new(peer, limit, page_size));
+            *sender = Some(OfferSender::new(page_size));
         }
-        self.handle(node, Input::OutboundStream(peer, limit));
     }
 
     /// Sends what has changed. Returns `false` if other messages have to wait.
@@ -99,7 +83,6 @@ impl Simulation {
             };
             let (names, has_more) = match &message {
                 StreamMessage::Offer(offer) => (offer.changes.len(), !offer.is_complete),
-                StreamMessage::EarlierHello(hello) => (hello.spaces.len(), false),
                 _ => (0, false),
             };
             self.cost.offered_names += names as u64;
@@ -126,13 +109,6 @@ impl Simulation {
         let result = match message {
             StreamMessage::Hello(hello) => return self.handle(node, Input::Hello(peer, hello)),
             StreamMessage::Offer(offer) => receiver.receive(offer),
-            StreamMessage::EarlierHello(hello) => {
-                receiver.receive_earlier(hello).map(|(hello, offer)| {
-                    self.totals.count("hellos of earlier versions");
-                    self.handle(node, Input::Hello(peer, hello));
-                    offer
-                })
-            }
             _ => Err("it is no offer"),
         };
         let input = match result {
@@ -165,13 +141,9 @@ impl Simulation {
             let process = self.running(node);
             for connection in process.connections.values() {
                 let neighbor = connection.remote.node;
-                let limit = self.hello_limit(node, neighbor);
-                let list = self
-                    .running(neighbor)
-                    .offered
-                    .listed_for(&process.state.id(), limit);
+                let list = self.running(neighbor).offered.spaces();
                 if self.linked_since(node, neighbor).is_some()
-                    && process.state.received_list(&connection.peer) != list
+                    && process.state.received_list(&connection.peer) != Some(list)
                 {
                     return Err(format!("node {node} has a wrong list of node {neighbor}"));
                 }
@@ -195,7 +167,7 @@ impl Simulation {
         self.totals.count("first syncs");
         for (neighbor, spaces) in newcomer.spaces.iter().enumerate() {
             let machine = &self.machines[neighbor];
-            if machine.is_earlier || !self.running(node).links.contains_key(&machine.files.peer) {
+            if !self.running(node).links.contains_key(&machine.files.peer) {
                 continue;
             }
             let is_missing = |space: &&SpaceName| {

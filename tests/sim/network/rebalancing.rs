@@ -45,7 +45,7 @@ pub struct Rebalancing {
     /// The number of further nodes, which replicate every space.
     pub full_nodes: usize,
     /// Whether those create further spaces, and another one joins. Lists of spaces then take many
-    /// pages, which can be delayed, and some nodes may have an earlier version.
+    /// pages, which can be delayed.
     pub has_sign_ups: bool,
     /// A bug to plant in all nodes.
     pub bug: Option<PlantedBug>,
@@ -125,12 +125,6 @@ impl Simulation {
         let failed_saves = mem::take(&mut faults.failed_saves);
 
         let mut spaces = self.place_spaces(scenario);
-        if scenario.has_sign_ups {
-            let earlier = self.random.pick(&[0, 0, 20, 50]);
-            for machine in &mut self.machines {
-                machine.is_earlier = self.random.percent(earlier);
-            }
-        }
         self.start_gradually()?;
         self.settle(&spaces[0])?;
 

@@ -58,8 +58,7 @@ impl Store {
         self.changed_spaces()
     }
 
-    /// Returns the spaces that may have changed since the last call. None counts as having
-    /// patterns, so that earlier versions take any number of them.
+    /// Returns the spaces that may have changed since the last call.
     pub fn changed_spaces(&mut self) -> StoredSpaces {
         let touched = std::mem::take(&mut self.touched);
         let with_state = |name| {
@@ -67,7 +66,7 @@ impl Store {
                 _ if self.dropped.contains(&name) => SpaceState::Dropped,
                 None => SpaceState::Missing,
                 Some(space) if space.versions().is_empty() => SpaceState::Blank,
-                Some(_) => SpaceState::Empty,
+                Some(_) => SpaceState::Used,
             };
             (name, state)
         };

@@ -4,7 +4,7 @@
 //! the node's description, control messages, polls and batches of pulls. A poll or a batch takes
 //! one round trip, during which messages wait. A long answer takes several frames, at the rate of
 //! the link, and the other pulls of its batch are deferred. Some batches are answered only in part,
-//! and some streams have no polls, like those to an earlier version.
+//! and the polls of some streams name no spaces, as if too many had changed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use consilience::net::proto::backoff::back_off;
 use consilience::net::proto::wire::{ControlMessage, StreamMessage};
 use consilience::net::proto::{
-    Comparison, ConnectionId, ControlLevel, Input, OfferReceiver, OfferSender, OfferUpdate, Polled,
-    PullResult, Pulled, Tracker, Transfer,
+    Comparison, ConnectionId, Input, OfferReceiver, OfferSender, OfferUpdate, Polled, PullResult,
+    Pulled, Tracker, Transfer,
 };
 use consilience::process::Arrivals;
 use consilience::writer::Journal;
@@ -114,7 +114,7 @@ pub struct Link {
     messages: Vec<ControlMessage>,
     queued: VecDeque<Work>,
     running: Option<(Work, Instant)>,
-    has_polls: bool,
+    polls_overflow: bool,
     tracker: Tracker,
 }
 
@@ -253,17 +253,15 @@ impl Simulation {
             Frame::Reset if is_inbound => self.fail_inbound(node, peer),
 
             Frame::Opened if is_outbound => {
-                let has_polls = !self.injects(self.faults.earlier_streams, "streams without polls");
+                let polls_overflow =
+                    self.injects(self.faults.overflowing_polls, "overflowing polls");
                 let now = self.now();
                 let link = self.link(node, peer);
                 link.opened = Some(now);
-                link.has_polls = has_polls;
+                link.polls_overflow = polls_overflow;
                 link.timer = None;
-                self.begin_offers(node, peer, stream);
-                self.handle(
-                    node,
-                    Input::ControlStream(peer, ControlLevel::Subscriptions),
-                );
+                self.begin_offers(node, peer);
+                self.handle(node, Input::OutboundStream(peer));
                 self.flush(node, peer);
             }
             Frame::Changed(changed) if is_outbound => self.end_poll(node, peer, changed),
@@ -456,7 +454,7 @@ impl Simulation {
         let polled = Polled {
             peer,
             started,
-            changed: changed.filter(|_| link.has_polls),
+            changed: changed.filter(|_| !link.polls_overflow),
         };
         self.end_work(node, peer, Input::Polled(polled));
     }

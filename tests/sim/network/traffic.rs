@@ -127,7 +127,7 @@ impl Simulation {
         self.faults.failed_saves = 0;
         if let Workload::Tenants { .. } | Workload::SignUp { .. } = workload {
             // Every poll of such a stream would pull all spaces.
-            self.faults.earlier_streams = 0;
+            self.faults.overflowing_polls = 0;
         }
         self.create_cluster();
         for machine in &mut self.machines {

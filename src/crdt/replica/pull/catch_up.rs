@@ -21,7 +21,7 @@ use crdts::CmRDT;
 use super::abridged::{complete, id_bytes};
 use super::bitmap;
 use super::message::{
-    Listing, Next, Outcome, Protocol, Request, Response, UNEXPECTED, VersionRow, digest_prefix,
+    Listing, Next, Outcome, Request, Response, UNEXPECTED, VersionRow, digest_prefix,
 };
 use super::peer::{Peer, Received};
 use super::server::{CONTENTS_MAX, LIST_MAX, REPETITIONS_MAX, check_rows, descendants, take_list};
@@ -73,8 +73,8 @@ pub(super) struct CatchUpClient {
     repetitions: u32,
     /// For each actor, the last event whose hash is known locally or has arrived from the peer.
     hashed: Versions,
-    /// Whether the peer, which is an earlier version or has yet to set its damage flag, has
-    /// reported a pattern as lost instead of sending its entries.
+    /// Whether the peer, which has yet to set its damage flag, has reported a pattern as lost
+    /// instead of sending its entries.
     has_withheld_entries: bool,
     /// Present if this replica has the damage flag.
     repair: Option<Repair>,
@@ -101,7 +101,6 @@ enum PendingRequest {
 impl CatchUpClient {
     pub fn new(
         replica: &mut AnyReplica,
-        protocol: Protocol,
         has_diverged: bool,
         is_peer_damaged: bool,
     ) -> Result<Self> {
@@ -122,7 +121,7 @@ impl CatchUpClient {
             _lock: lock,
             tree: replica.tree()?.clone(),
             has_diverged,
-            may_abridge: protocol >= Protocol::V8 && !has_diverged && replica.lost.is_empty(),
+            may_abridge: !has_diverged && replica.lost.is_empty(),
             repair,
             local_changes_since: end,
             requested_at: end,

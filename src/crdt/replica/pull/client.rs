@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::catch_up::CatchUpClient;
-use super::message::{Next, Outcome, Protocol, Request, Response, UNEXPECTED, VersionRow};
+use super::message::{Next, Outcome, Request, Response, UNEXPECTED, VersionRow};
 use super::peer::{Peer, Received};
 use super::server::{CONTENTS_MAX, check_new_forks};
 use super::vector::compare_buckets;
@@ -42,7 +42,6 @@ const ROOT_ATTEMPTS: u8 = 4;
 /// [`Client::receive`].
 #[derive(Default)]
 pub struct Client {
-    protocol: Protocol,
     stage: Stage,
     peer: Peer,
     /// Embeddings and texts referenced by received events, each with its pattern and, once it has
@@ -114,14 +113,6 @@ enum Reason {
 }
 
 impl Client {
-    /// Creates a client for a server that knows `protocol`.
-    pub fn new(protocol: Protocol) -> Self {
-        Self {
-            protocol,
-            ..Self::default()
-        }
-    }
-
     /// Accepts patterns of any size. Use this if the peer is a dump or another replica that this
     /// machine already has in memory.
     #[must_use]
@@ -180,15 +171,14 @@ impl Client {
         if self.resumptions.replace(resumptions).unwrap_or(resumptions) < resumptions {
             self.root_attempts = ROOT_ATTEMPTS;
         }
-        self.sends_root =
-            self.protocol < Protocol::V8 || self.root_attempts > 0 || !replica.is_root_suspended();
+        self.sends_root = self.root_attempts > 0 || !replica.is_root_suspended();
         self.root_attempts = self.root_attempts.saturating_sub(1);
 
         if let Some(rows) = self.peer.changed_rows(replica)? {
             return self.request_events(replica, &rows, Vec::new());
         }
         // An empty vector is shorter than its digest, so a new replica saves a round trip.
-        if self.protocol < Protocol::V8 || replica.versions.is_empty() {
+        if replica.versions.is_empty() {
             return self.request_events(replica, &replica.rows()?, Vec::new());
         }
 
@@ -341,7 +331,7 @@ impl Client {
 
     /// Handles a response to [`Request::Pull`].
     fn receive_pulled(&mut self, replica: &mut AnyReplica, response: Response) -> Result<Next> {
-        if self.protocol >= Protocol::V8 && response.confirms_client() {
+        if response.confirms_client() {
             self.peer.forget_vector();
         }
         match response {
@@ -496,7 +486,7 @@ impl Client {
         Ok(Next::Done(Outcome::UpToDate { has_all }))
     }
 
-    /// Asks whether the peer's log is damaged. Every version answers this request.
+    /// Asks whether the peer's log is damaged.
     fn probe(&mut self, replica: &AnyReplica, reason: Reason) -> Next {
         self.needed.clear();
         self.peer.partial = None;
@@ -537,7 +527,7 @@ impl Client {
             return Ok(Next::Done(Outcome::Busy));
         }
 
-        let catch_up = CatchUpClient::new(replica, self.protocol, roots_differ, is_peer_damaged)?;
+        let catch_up = CatchUpClient::new(replica, roots_differ, is_peer_damaged)?;
         let mut catch_up = Box::new(catch_up);
         let first = catch_up.start();
         self.stage = Stage::CatchUp(catch_up);

@@ -26,19 +26,6 @@ pub(super) fn digest_prefix(digest: &Digest) -> [u8; 8] {
     digest.0.first_chunk().copied().unwrap_or_default()
 }
 
-/// The set of messages that both ends of a connection know.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum Protocol {
-    /// That of versions 1 to 7 of the sync protocol. Processes that share a store use it too,
-    /// because they may run different versions.
-    #[default]
-    V7,
-    /// Also checks, pulls without a root, and abridged states.
-    V8,
-    /// Also [`Request::Doubtful`].
-    V9,
-}
-
 /// One actor's entry in a version vector. A row with zero events marks a forked actor.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct VersionRow {
@@ -68,7 +55,7 @@ pub type DoubtfulEvents = BTreeMap<Actor, Range<u64>>;
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Request {
     /// Asks whether both replicas are equal. The server forgets what it knew about the client's
-    /// version vector. Needs [`Protocol::V8`].
+    /// version vector.
     ///
     /// Responses: `Equal`, or `Buckets`, or `Busy`.
     #[serde(rename = "k")]
@@ -88,7 +75,7 @@ pub enum Request {
     /// Responses: `Equal`, or `Events` and then `Done`, or `CompareTrees`, or `Forks`, or `Busy`.
     #[serde(rename = "p")]
     Pull {
-        /// The root of the client's tree, unless it is suspended. `None` needs [`Protocol::V8`].
+        /// The root of the client's tree, unless it is suspended.
         root: Option<Digest>,
         /// The final chunk of the rows that the server does not know.
         versions: Vec<VersionRow>,
@@ -115,7 +102,7 @@ pub enum Request {
     /// Responses: `States`, `Missing` for lost ones, and then `Unmatched`.
     #[serde(rename = "f")]
     Fetch(Vec<Listing>),
-    /// Like `Fetch`, but `Abridged` can take the place of `States`. Needs [`Protocol::V8`].
+    /// Like `Fetch`, but `Abridged` can take the place of `States`.
     #[serde(rename = "a")]
     FetchAbridged(Vec<Listing>),
     /// Asks for the states of patterns. Responses: `States`, `Missing`, and then `Unmatched`.
@@ -134,33 +121,17 @@ pub enum Request {
         since: Position,
         /// Patterns that have changed at the client.
         patterns: Vec<Key>,
-        /// Whether `Abridged` can take the place of `States`. Needs [`Protocol::V8`], and is
-        /// omitted if false.
+        /// Whether `Abridged` can take the place of `States`. Omitted if false.
         #[serde(default, skip_serializing_if = "Not::not")]
         may_abridge: bool,
     },
-    /// Asks which events a server with a damaged log doubts. Only earlier versions send this,
-    /// because they merge the state of such a server. Needs [`Protocol::V9`]. Response: `Doubtful`.
+    /// Asks which events a server with a damaged log doubts. The client here never sends this, but
+    /// it is part of the protocol, so a peer that does must not be blocked. Response: `Doubtful`.
     #[serde(rename = "d")]
     Doubtful,
 }
 
 impl Request {
-    /// The oldest protocol that has this request.
-    pub fn protocol(&self) -> Protocol {
-        match self {
-            Self::Doubtful => Protocol::V9,
-            Self::Check { .. }
-            | Self::Pull { root: None, .. }
-            | Self::FetchAbridged(_)
-            | Self::Finish {
-                may_abridge: true, ..
-            } => Protocol::V8,
-            Self::Pull { equal_buckets, .. } if !equal_buckets.is_empty() => Protocol::V8,
-            _ => Protocol::V7,
-        }
-    }
-
     /// Whether the request compares version vectors, and so may end a pull as up to date.
     pub fn compares_versions(&self) -> bool {
         matches!(self, Self::Check { .. } | Self::Pull { .. })
@@ -266,15 +237,15 @@ pub enum Response {
     /// `Finish` with this position.
     #[serde(rename = "a")]
     Again(Position),
-    /// The events whose entries the server may have lost. This version always answers `None`, which
-    /// puts all events in doubt.
+    /// The events whose entries the server may have lost. The server here always answers `None`,
+    /// which puts all events in doubt.
     #[serde(rename = "l")]
     Doubtful(Option<DoubtfulEvents>),
 }
 
 impl Response {
-    /// Whether this ends a pull in which the server had all of the client's events. With
-    /// [`Protocol::V8`], the server may then forget the client's version vector.
+    /// Whether this ends a pull in which the server had all of the client's events. The server
+    /// then forgets the client's version vector.
     pub(super) fn confirms_client(&self) -> bool {
         matches!(self, Self::Equal | Self::Done { has_all: true })
     }

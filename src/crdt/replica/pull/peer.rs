@@ -36,7 +36,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// Whether the peer knows any earlier version vector of this replica.
+    /// Whether the peer knows a version vector that this replica has had.
     pub fn knows_vector(&self) -> bool {
         self.sent_until.is_some()
     }

@@ -61,8 +61,6 @@ pub struct Server {
     forks: BTreeSet<Actor>,
     /// How many forked actors this replica knew at the start of the current pull.
     forks_at_start: Option<usize>,
-    /// Whether the client has sent a check, and so can describe its version vector again cheaply.
-    uses_checks: bool,
     /// The rows behind the last `Buckets` response, until the client's `Pull` arrives.
     buckets: Option<Buckets>,
     /// The number of forks reported by the client that were new to this replica.
@@ -117,10 +115,7 @@ impl Server {
         self.pending = PendingResponse::default();
         // The client sends each row only once, so none may be ignored.
         match &request {
-            Request::Check { .. } => {
-                self.uses_checks = true;
-                self.forget_client();
-            }
+            Request::Check { .. } => self.forget_client(),
             Request::Versions(versions) => self.update_client_versions(replica, versions)?,
             Request::Pull {
                 versions,
@@ -225,14 +220,14 @@ impl Server {
         }
 
         let last = self.pending.last.take();
-        if self.uses_checks && last.as_ref().is_some_and(Response::confirms_client) {
+        if last.as_ref().is_some_and(Response::confirms_client) {
             self.forget_client();
         }
         Ok(last)
     }
 
     /// The version vector that the client has reported. Empty after a check, and once the server
-    /// has confirmed all of its events to a client that uses checks.
+    /// has confirmed all of its events.
     pub fn client(&self) -> &Versions {
         &self.client
     }

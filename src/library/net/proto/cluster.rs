@@ -219,7 +219,7 @@ impl Cluster {
         }
 
         // After a start, heartbeats can arrive before the directory. Every group would then seem to
-        // run an older version, and be dialed.
+        // have too many spaces to announce, and be dialed.
         let is_unknown = |group: &Group<'_>| group.spaces.is_none();
         let unknown_count = groups.values().filter(|group| is_unknown(group)).count();
         if unknown_count > EARLY_UNKNOWN_MAX && !self.has_received_directory(now) {
@@ -302,10 +302,7 @@ impl<'a> KnownNode<'a> {
         if self.peer.hello().is_some_and(|hello| hello.all_spaces) {
             return Wants::Known(&EVERYTHING);
         }
-        // An announcement is stale if the neighbor has since gone back to a version that makes
-        // none.
-        let announcement = self.announcement.filter(|_| self.peer.accepts_placement());
-        match announcement.and_then(Announcement::complete_spaces) {
+        match self.announcement.and_then(Announcement::complete_spaces) {
             Some(spaces) => Wants::Known(spaces),
             None => Wants::Unknown,
         }

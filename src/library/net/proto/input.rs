@@ -13,7 +13,7 @@ use super::membership::key::ClusterKey;
 use super::membership::ticket::Ticket;
 use super::sync::offer::ReceivedOffer;
 use super::sync::progress::Comparison;
-use super::wire::{ControlMessage, Hello, HelloLimit};
+use super::wire::{ControlMessage, Hello};
 use crate::process::{Admission, Arrivals, Decision, Traffic};
 use crate::writer::{ReplicaCheck, Result, SpaceVersions};
 
@@ -71,11 +71,9 @@ pub enum Input {
 
     /// The peer has opened a sync stream, which replaces its previous one.
     InboundStream(PeerId),
-    /// This node has opened a sync stream to the peer, whose version may limit its hellos.
-    OutboundStream(PeerId, Option<HelloLimit>),
-    /// This node has opened a sync stream to the peer that can carry control messages.
-    ControlStream(PeerId, ControlLevel),
-    /// The peer supports no sync protocol that can carry this store's disk format.
+    /// This node has opened a sync stream to the peer.
+    OutboundStream(PeerId),
+    /// The peer does not support the sync protocol.
     Incompatible(PeerId),
     /// The peer does not support gossip.
     GossipUnsupported(PeerId),
@@ -133,19 +131,6 @@ pub enum Input {
     Saved(Option<CallId>, Result<()>),
 }
 
-/// The control messages that a sync stream can carry.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum ControlLevel {
-    /// Heartbeats, overlay messages and barriers.
-    Overlay,
-    /// Also the placement directory and handoffs.
-    Placement,
-    /// Also polls, batches of pulls, and hellos that list a tombstone space for every space.
-    Batches,
-    /// Also hellos from which the sender's [`Subscription`](super::Subscription) follows.
-    Subscriptions,
-}
-
 /// Some or all spaces of a store, including hidden and dropped ones. Each occurs at most once.
 pub type StoredSpaces = Vec<(SpaceName, SpaceState)>;
 
@@ -158,10 +143,8 @@ pub enum SpaceState {
     Dropped,
     /// The space has no events, or is a tombstone space that records no removal.
     Blank,
-    /// The space has events, but no patterns.
-    Empty,
-    /// The space has patterns.
-    Filled,
+    /// The space has events.
+    Used,
 }
 
 /// A request from the application. See the `Cluster` methods with the same names.
@@ -289,7 +272,7 @@ pub struct Polled {
     /// When the poll started.
     pub started: Instant,
     /// The spaces that have changed on either node since their last pull on the current stream.
-    /// `None` if any space may have changed, because the poll failed or the peer has no polls.
+    /// `None` if any space may have changed, because the poll failed or too many have.
     pub changed: Option<Vec<SpaceName>>,
 }
 

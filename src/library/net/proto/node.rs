@@ -234,11 +234,7 @@ impl Node {
 
         let group = self.spaces.selection().group();
         if mem::replace(&mut self.cluster.own.spaces, group) != group {
-            self.on_placement_changed(cx);
-            // Older versions learn of the change only from a heartbeat.
-            for peer in self.cluster.peers.select(|peer| !peer.accepts_placement()) {
-                self.heartbeats.send(peer, 0, &mut self.cluster, cx);
-            }
+            self.on_placement_changed();
         }
     }
 
@@ -291,9 +287,8 @@ impl Node {
     }
 
     /// Call this when the spaces of any node may have changed.
-    pub fn on_placement_changed(&mut self, cx: &Context) {
+    pub fn on_placement_changed(&mut self) {
         self.partners_chosen = None;
-        self.spaces.reconsider_turns(cx.now.instant);
     }
 
     /// Chooses the partner groups again, unless the last choice is still current.
@@ -501,7 +496,6 @@ impl Node {
         self.placement.on_hello(id, peer);
         if has_new_selection {
             self.spaces.update_topics_of(id, &self.cluster);
-            self.spaces.reconsider_turns(cx.now.instant);
         }
     }
 
@@ -621,7 +615,7 @@ impl Node {
         }
         self.barriers.on_stream_reset(&id, cx);
         self.heartbeats.on_disconnected(&id);
-        self.spaces.on_disconnected(&id, cx)
+        self.spaces.on_disconnected(&id)
     }
 
     pub fn on_listening(&mut self, port: u16, cx: &mut Context) {

@@ -43,7 +43,8 @@ pub struct Saved {
 }
 
 impl Saved {
-    /// Whether the node has never synced with a peer. Earlier versions only record their contacts.
+    /// Whether the node has never synced with a peer. A file without `is_new` shows that by having
+    /// no contacts.
     pub fn has_never_synced(&self) -> bool {
         let has_contact = self.peers.iter().any(|peer| peer.last_contact.is_some());
         self.is_new || (!has_contact && self.forgotten.is_empty())
@@ -69,7 +70,7 @@ pub struct SavedPeer {
     /// The member list that contains the decision, if it has been written to one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listed_in: Option<SpaceName>,
-    /// The id under which the peer writes opinions. Older versions do not report it.
+    /// The id under which the peer writes opinions, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replica: Option<ReplicaId>,
 }

@@ -14,7 +14,7 @@ use super::context::Context;
 use super::ids::{ConnectionId, DialId};
 use super::input::{Connected, Counterpart, Encounter, Input, JobResult};
 use super::links::dialing::{DialResult, Dialer};
-use super::links::peer::{GossipUse, Peer};
+use super::links::peer::GossipUse;
 use super::membership::admission::Rules;
 use super::membership::clone_detection;
 use super::membership::heartbeat::Heartbeats;
@@ -70,7 +70,7 @@ impl State {
         let concerns_barriers = matches!(
             input,
             Input::InboundStream(_)
-                | Input::ControlStream(..)
+                | Input::OutboundStream(_)
                 | Input::Hello(..)
                 | Input::Offer(..)
                 | Input::Control(_, ControlMessage::BarrierReply { .. })
@@ -293,13 +293,9 @@ impl State {
                 node.barriers.on_stream_reset(&peer, cx);
                 node.placement.on_stream_opened(peer);
             }
-            Input::OutboundStream(peer, limit) if peers.is_linked(&peer) => {
-                node.spaces.set_hello_limit(peer, limit, &node.cluster, cx);
-            }
-            Input::OutboundStream(..) => {}
-            Input::ControlStream(peer, level) => {
-                if let Some(link) = peers.get_mut(&peer).and_then(Peer::link_mut) {
-                    link.control = Some(level);
+            Input::OutboundStream(peer) => {
+                if let Some(peer) = peers.get_mut(&peer) {
+                    peer.on_stream_opened();
                 }
                 node.placement.on_stream_opened(peer);
                 node.barriers.on_stream_reset(&peer, cx);
@@ -408,7 +404,6 @@ impl State {
         node.handoffs.on_tick(&node.cluster, &node.spaces, cx);
         node.update_draining(cx);
         node.record_first_sync(cx);
-        node.spaces.rotate_due(&node.cluster, cx);
         node.advance_sync_and_request_pulls(cx);
 
         if self.ticks.is_multiple_of(TICKS_PER_SECOND) {
@@ -502,7 +497,7 @@ impl State {
             }
             ControlMessage::InfoReply(infos) => {
                 if node.heartbeats.on_info_reply(from, infos, cluster, cx) {
-                    node.on_placement_changed(cx);
+                    node.on_placement_changed();
                 }
             }
             ControlMessage::Prune => Dialer::on_prune(from, cluster, cx),
@@ -546,7 +541,7 @@ impl State {
                     .placement
                     .on_announcements(from, batch, spaces, cluster, cx)
                 {
-                    node.on_placement_changed(cx);
+                    node.on_placement_changed();
                 }
             }
             ControlMessage::HandoffRequest {

@@ -8,11 +8,11 @@ use libp2p::{Multiaddr, PeerId};
 
 use super::membership::roster::Heartbeat;
 use super::sync::progress::Comparison;
-use super::wire::{Contact, ControlMessage, EarlierHello, Hello, NodeInfo, node_key};
+use super::wire::{Availability, Contact, ControlMessage, Hello, NodeInfo, Offer, node_key};
 use super::{
-    Action, CallId, ClusterKey, Command, Connected, ConnectionId, ControlLevel, DialId, Input,
-    JobResult, Now, OfferReceiver, Output, PullResult, Pulled, Saved, Setup, SpaceState, State,
-    StoredSpaces, TICK, Ticket,
+    Action, CallId, ClusterKey, Command, Connected, ConnectionId, DialId, Input, JobResult, Now,
+    OfferReceiver, Output, PullResult, Pulled, Saved, Setup, SpaceState, State, StoredSpaces, TICK,
+    Ticket,
 };
 use crate::process::{Admission, PeerState, PeerStatus, Traffic};
 use crate::writer::{Error, ErrorKind};
@@ -33,7 +33,7 @@ impl Test {
 
     /// Starts a node that has `events` events in [`space`].
     fn with_events(events: u64) -> Self {
-        let mut test = Self::with_spaces(vec![(space(), SpaceState::Filled)]);
+        let mut test = Self::with_spaces(vec![(space(), SpaceState::Used)]);
         test.handle(Input::JobDone(JobResult::CountEvents(space(), Ok(events))));
         test
     }
@@ -126,14 +126,15 @@ impl Test {
     fn link(&mut self, peer: PeerId, key: ClusterKey, missing_here: u64) {
         self.connect(peer, key, None);
         self.accept(peer);
-        self.handle(Input::ControlStream(peer, ControlLevel::Overlay));
-        let hello = EarlierHello {
-            spaces: vec![space()],
-            ..EarlierHello::default()
-        };
-        let (hello, offer) = OfferReceiver::new(0).receive_earlier(hello).unwrap();
-        self.handle(Input::Hello(peer, hello));
-        self.handle(Input::Offer(peer, offer));
+        self.handle(Input::OutboundStream(peer));
+        let offer = OfferReceiver::new(0).receive(Offer {
+            changes: vec![(space(), Availability::Used)],
+            is_complete: true,
+        });
+        self.handle(Input::Hello(peer, Hello::default()));
+        let summary = ControlMessage::PlacementSummary([].into());
+        self.handle(Input::Control(peer, summary));
+        self.handle(Input::Offer(peer, offer.unwrap()));
         self.handle(Input::Compared {
             peer,
             space: space(),
@@ -274,12 +275,28 @@ fn a_late_hello_does_not_bring_back_the_peers_of_a_former_cluster() {
 }
 
 #[test]
+fn a_peer_needs_an_upgrade_until_it_accepts_a_sync_stream() {
+    let mut test = Test::with_events(0);
+    let peer = PeerId::random();
+    test.connect(peer, OWN_KEY, None);
+    test.accept(peer);
+    test.handle(Input::Incompatible(peer));
+    let is_message = |output: &Output| matches!(output, Output::Network(Action::Send(..)));
+    assert!(!test.wait(Duration::from_secs(12)).iter().any(is_message));
+    test.close(peer);
+    assert_eq!(test.status(peer).state, PeerState::NeedsUpgrade);
+
+    test.link(peer, OWN_KEY, 5);
+    assert_ne!(test.status(peer).state, PeerState::NeedsUpgrade);
+}
+
+#[test]
 fn a_dropped_barrier_reply_is_sent_again() {
     let mut test = Test::new();
     let parent = PeerId::random();
     test.connect(parent, OWN_KEY, None);
     test.accept(parent);
-    test.handle(Input::ControlStream(parent, ControlLevel::Overlay));
+    test.handle(Input::OutboundStream(parent));
 
     let reply = ControlMessage::BarrierReply {
         id: 7,
@@ -357,7 +374,7 @@ fn heartbeats_from_before_a_key_rotation_are_not_relayed() {
     test.link(neighbor, OWN_KEY, 0);
     test.relay(neighbor, distant, 5);
     let is_relayed = |test: &mut Test| {
-        let outputs = test.handle(Input::ControlStream(neighbor, ControlLevel::Overlay));
+        let outputs = test.handle(Input::OutboundStream(neighbor));
         outputs.iter().any(|output| match output {
             Output::Network(Action::Send(_, ControlMessage::Heartbeats { heartbeats, .. })) => {
                 let mut nodes = heartbeats.iter().map(|heartbeat| heartbeat.node);
@@ -469,7 +486,7 @@ fn a_settled_space_is_pulled_again_on_a_new_stream() {
     test.link(peer, OWN_KEY, 0);
     assert!(!test.end_pull(peer).iter().any(is_pull));
 
-    let outputs = test.handle(Input::ControlStream(peer, ControlLevel::Batches));
+    let outputs = test.handle(Input::OutboundStream(peer));
     assert!(outputs.iter().any(is_pull));
 }
 

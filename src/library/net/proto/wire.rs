@@ -29,12 +29,6 @@ pub const OFFERED_MAX: usize = 65_535;
 pub const OFFER_PAGE: usize = 512;
 /// The most names in the answer to a poll. The longest ones then take half of a message.
 pub const CHANGED_MAX: usize = 8192;
-/// The most application spaces with patterns that versions 7 and 8 of the sync protocol replicate.
-const EARLIER_SPACES_MAX: usize = 1024;
-/// The most spaces in an [`EarlierHello`]: those, their tombstones, a margin, and the member list.
-pub const HELLO_SPACES_MAX: usize = 2 * EARLIER_SPACES_MAX + 64 + 1;
-/// The value of [`HELLO_SPACES_MAX`] before version 7 of the sync protocol.
-pub const EARLIER_OFFERED_MAX: usize = 1024;
 /// The most requests in a [`StreamMessage::Batch`], which one job of the writer thread handles.
 pub const BATCH_SPACES_MAX: usize = 256;
 /// A [`StreamMessage::Batch`] is answered at most until the responses have reached this total
@@ -65,22 +59,19 @@ pub fn check_zone(zone: &str) -> crate::writer::Result<()> {
 /// A message from the node that opened a sync stream.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum StreamMessage {
-    /// Sent first, and again after each change. Sent only with version 9 or later.
+    /// Sent first, and again after each change.
     #[serde(rename = "g")]
     Hello(Hello),
-    /// Sent after the first hello, and after each change. Sent only with version 9 or later.
+    /// Sent after the first hello, and after each change.
     #[serde(rename = "o")]
     Offer(Offer),
-    /// Takes the place of both before version 9.
-    #[serde(rename = "h")]
-    EarlierHello(EarlierHello),
     /// A step of a pull. The other node replies with [`Response`]s.
     #[serde(rename = "r")]
     Request(SpaceName, Request),
-    /// Sent only with version 3 of the sync protocol or later.
+    /// A message that has no response on this stream.
     #[serde(rename = "n")]
     Control(ControlMessage),
-    /// One step of the pulls of several distinct spaces. Sent only with version 7 or later.
+    /// One step of the pulls of several distinct spaces.
     ///
     /// The other node answers one or more of the requests, in order, and ignores the rest. It sends
     /// a list with the number of [`Response`]s to each, and then those responses. If it has stopped
@@ -88,8 +79,7 @@ pub enum StreamMessage {
     #[serde(rename = "b")]
     Batch(Vec<(SpaceName, Request)>),
     /// Asks which spaces have changed since they were last pulled on this stream. The other node
-    /// replies with a list of names, which is incomplete if it has [`CHANGED_MAX`]. Sent only with
-    /// version 7 or later.
+    /// replies with a list of names, which is incomplete if it has [`CHANGED_MAX`].
     #[serde(rename = "p")]
     Poll,
 }
@@ -136,51 +126,6 @@ pub enum Availability {
     /// The node does not offer the space.
     #[serde(rename = "w")]
     Withdrawn,
-}
-
-/// The limits on an [`EarlierHello`] in a version of the sync protocol before 9.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct HelloLimit {
-    /// The most spaces.
-    pub spaces: usize,
-    /// The most application spaces that its nodes replicate. `None` if hidden ones count too.
-    pub applications: Option<usize>,
-    /// Whether it knows [`EarlierHello::unused`].
-    pub has_unused: bool,
-}
-
-impl HelloLimit {
-    /// The limit of a version, or `None` if that version has [`Offer`]s.
-    pub fn of(version: u32) -> Option<Self> {
-        let (spaces, applications) = match version {
-            ..=6 => (EARLIER_OFFERED_MAX, None),
-            7 | 8 => (HELLO_SPACES_MAX, Some(EARLIER_SPACES_MAX)),
-            9.. => return None,
-        };
-        Some(Self {
-            spaces,
-            applications,
-            has_unused: version >= 6,
-        })
-    }
-}
-
-/// A [`Hello`] with the whole list of spaces.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub struct EarlierHello {
-    /// The name chosen by the node's operator.
-    pub name: String,
-    /// The spaces that the node has and replicates.
-    pub spaces: Vec<SpaceName>,
-    /// Whether the node also replicates any space that others create.
-    pub all_spaces: bool,
-    /// The node's neighbors.
-    pub peers: Vec<Contact>,
-    /// Those of `spaces` that a neighbor should not create, because they have no events or are
-    /// listed only for a neighbor that has them. Sent only with version 6 of the sync protocol or
-    /// later.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub unused: BTreeSet<SpaceName>,
 }
 
 /// A node and its addresses.
@@ -271,20 +216,6 @@ pub enum ControlMessage {
         /// Whether the sender can take over.
         check: ReplicaCheck,
     },
-}
-
-impl ControlMessage {
-    /// Whether only version 5 of the sync protocol and later ones can carry the message.
-    pub fn needs_placement(&self) -> bool {
-        matches!(
-            self,
-            Self::PlacementSummary(_)
-                | Self::Announcements(_)
-                | Self::SpaceBarrierRequest { .. }
-                | Self::HandoffRequest { .. }
-                | Self::HandoffReply { .. }
-        )
-    }
 }
 
 /// The description of a node, for those that are not connected to it.
@@ -454,7 +385,7 @@ mod tests {
 
     use super::*;
 
-    /// Each expected encoding is written as the map and tuples that released versions produce.
+    /// Each expected encoding is written as the map and tuples that peers send.
     #[test]
     fn control_messages_keep_their_encoding() {
         fn check<T: Serialize>(message: &ControlMessage, tag: &str, fields: T) {

@@ -205,11 +205,11 @@ impl Batch {
         !self.ready.is_empty()
     }
 
-    /// Returns up to `count` spaces, whose pulls the caller must start.
-    pub fn start(&mut self, count: usize) -> Vec<SpaceName> {
+    /// Returns as many spaces as fit in one message, whose pulls the caller must start.
+    pub fn start(&mut self) -> Vec<SpaceName> {
         let spaces: Vec<_> = self
             .waiting
-            .drain(..count.min(self.waiting.len()))
+            .drain(..BATCH_SPACES_MAX.min(self.waiting.len()))
             .collect();
         self.unfinished.extend(spaces.iter().cloned().zip(0..));
         spaces

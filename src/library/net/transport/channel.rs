@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::event::{Event, EventSender};
-use super::sync::Version;
+use super::sync::COMPRESSION;
 use super::tap::Tapped;
 use super::tap::activity::Activity;
 use super::trace::UnreportedArrivals;
@@ -192,7 +192,6 @@ impl Shared {
 pub struct Channel {
     pub stream: Tapped<Stream, Arc<Activity>>,
     pub shared: Shared,
-    pub version: Version,
 }
 
 impl Channel {
@@ -205,7 +204,7 @@ impl Channel {
         // The messages are freed now, because the peer may read slowly.
         let frames = messages
             .into_iter()
-            .flat_map(|message| codec::frames_with(&message, self.version.compression()))
+            .flat_map(|message| codec::frames_with(&message, COMPRESSION))
             .coalesce(|mut first, second| {
                 if first.len() + second.len() > FRAME_MAX {
                     return Err((first, second));
@@ -222,7 +221,7 @@ impl Channel {
         &mut self,
         mut limit: Duration,
     ) -> Result<T, Fault> {
-        let mut assembler = Assembler::new(self.version.compression());
+        let mut assembler = Assembler::new(COMPRESSION);
         let mut permit = None;
         loop {
             let frame = receive_frame(&mut self.stream, limit, FRAME_TIMEOUT).await?;

@@ -7,7 +7,6 @@
 //! has too, so that `replica/clones.rs` can move the remaining opinions to the new replica id.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -15,7 +14,6 @@ use consilience_crdt::model::codec::Assembler;
 use consilience_crdt::model::{ReplicaId, SpaceName, Versions};
 use consilience_crdt::replica::VersionRow;
 use futures::StreamExt;
-use libp2p::core::upgrade::NegotiationError;
 use libp2p::identity::Keypair;
 use libp2p::{PeerId, StreamProtocol};
 use libp2p_stream::{Control, IncomingStreams};
@@ -62,7 +60,7 @@ pub async fn accept(mut incoming: IncomingStreams, events: EventSender) {
     while let Some((peer, stream)) = incoming.next().await {
         let _ = events.send(Event::Handshake(Handshake {
             counterpart: Counterpart::Peer(peer),
-            socket: Some(Box::new(stream)),
+            socket: Box::new(stream),
             release: None,
         }));
     }
@@ -90,7 +88,6 @@ impl Handshakes {
     pub async fn initiate(self: Arc<Self>, peer: PeerId, mut control: Control) {
         let counterpart = Counterpart::Peer(peer);
         for failures in 1..=ATTEMPTS {
-            // Old versions do not support the protocol.
             let Ok(mut stream) = control.open_stream(peer, PROTOCOL).await else {
                 return;
             };
@@ -103,12 +100,11 @@ impl Handshakes {
     }
 
     /// Runs the handshake on a stream or connection that is already open.
-    pub async fn run(self: Arc<Self>, handshake: Handshake) {
-        let result = match handshake.socket {
-            Some(mut socket) => self.exchange(&mut *socket, &handshake.counterpart).await,
-            None => Ok(self.yield_to_old_version()),
-        };
-        match result {
+    pub async fn run(self: Arc<Self>, mut handshake: Handshake) {
+        match self
+            .exchange(&mut *handshake.socket, &handshake.counterpart)
+            .await
+        {
             Ok(ending) => self.report(handshake.counterpart, ending, handshake.release),
             Err(error) => tracing::debug!(%error, "a clone handshake failed"),
         }
@@ -128,12 +124,6 @@ impl Handshakes {
         });
     }
 
-    /// A clone that does not support the handshake cannot yield, so this one must.
-    fn yield_to_old_version(&self) -> Ending {
-        let separation = Separation::unilateral(self.shared.writer.id(), None);
-        (Encounter::Yielded, Some(separation))
-    }
-
     async fn exchange(
         &self,
         socket: &mut dyn Socket,
@@ -144,13 +134,7 @@ impl Handshakes {
         let sent = lock(&self.greeter).greet(counterpart, nonce);
         let sent = sent.with_uptime(self.started.elapsed());
         send(socket, sent, MESSAGE_TIMEOUT).await?;
-
-        let received: Greeting = match receive(socket).await {
-            Err(Fault::Connection(error)) if shares_peer_id && is_unsupported(&error) => {
-                return Ok(self.yield_to_old_version());
-            }
-            result => result?,
-        };
+        let received: Greeting = receive(socket).await?;
 
         let role = lock(&self.greeter).role(counterpart, sent, received);
         Ok(match role {
@@ -231,12 +215,6 @@ impl Handshakes {
             }
         }
     }
-}
-
-/// Whether the other end has refused [`PROTOCOL`].
-fn is_unsupported(error: &io::Error) -> bool {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    matches!(cause, Some(NegotiationError::Failed))
 }
 
 /// Receives a message that must fit in one frame.

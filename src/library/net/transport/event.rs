@@ -6,7 +6,6 @@ use libp2p::identity::Keypair;
 use libp2p::{PeerId, Stream};
 use tokio::sync::{mpsc, oneshot};
 
-use super::sync::Version;
 use crate::net::proto::{Counterpart, Encounter, Input};
 use crate::writer::Own;
 
@@ -17,11 +16,7 @@ pub enum Event {
     /// An input for the state machine.
     Input(Input),
     /// A peer has opened a sync stream.
-    SyncStream {
-        peer: PeerId,
-        stream: Stream,
-        version: Version,
-    },
+    SyncStream { peer: PeerId, stream: Stream },
     /// A clone handshake is ready to run.
     Handshake(Handshake),
     /// A clone handshake has ended.
@@ -43,8 +38,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Socket for S {}
 /// A clone handshake that has not started yet.
 pub struct Handshake {
     pub counterpart: Counterpart,
-    /// `None` if the other end has this node's peer id, but is too old for the handshake.
-    pub socket: Option<Box<dyn Socket>>,
+    pub socket: Box<dyn Socket>,
     /// Receives the result, if a connection attempt is waiting for it.
     pub release: Option<oneshot::Sender<Encounter>>,
 }

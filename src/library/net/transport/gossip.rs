@@ -5,9 +5,10 @@
 //!
 //! Messages have no sender, sequence number or signature. Their topics are
 //! [`ClusterKey::topic`] and [`ClusterKey::shared_topic`]: see `proto/sync/topics.rs`.
-//! `gossip/message.rs` describes the data.
+//! `gossip/message.rs` describes the data, and `gossip/guard.rs` which peers take part.
 
 mod early;
+pub mod guard;
 pub mod message;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,8 +28,9 @@ use self::message::{Message, Payload, decode, take_space, with_space};
 use super::channel::Shared;
 use super::event::Event as TransportEvent;
 use super::swarm::{GOSSIP_MESSAGE_MAX as MESSAGE_MAX, Gossipsub};
-use super::sync::PROTOCOLS;
-use crate::net::proto::{ClusterKey, Input, PullResult, Pulled, State, Subscription, Topic};
+use crate::net::proto::{
+    ClusterKey, Input, PullResult, Pulled, State, Subscription, Topic, TopicSet,
+};
 use crate::process::Arrivals;
 use crate::writer::{Commit, SpaceReplica, lock};
 
@@ -111,7 +113,7 @@ impl Gossip {
         }
     }
 
-    /// Subscribes to exactly the topics of `subscription`, for every disk format.
+    /// Subscribes to exactly the topics of `subscription`, in every [`TopicSet`].
     pub fn subscribe(
         &mut self,
         gossipsub: Option<&mut Gossipsub>,
@@ -134,12 +136,11 @@ impl Gossip {
             is_kept
         });
 
-        let formats = BTreeSet::from(PROTOCOLS.map(|(_, version)| version.format()));
         for space in wanted.difference(&kept) {
-            for format in &formats {
+            for set in TopicSet::ALL {
                 let topic = IdentTopic::new(match space {
-                    Some(space) => key.topic(space, *format),
-                    None => key.shared_topic(*format),
+                    Some(space) => key.topic(space, set),
+                    None => key.shared_topic(set),
                 });
                 if let Err(error) = gossipsub.subscribe(&topic) {
                     tracing::warn!(%error, "cannot subscribe to a gossip topic");
@@ -156,7 +157,7 @@ impl Gossip {
         topic: &TopicHash,
         is_subscribed: bool,
     ) -> Option<Input> {
-        let shared = self.key.as_ref()?.shared_topic(self.shared.writer.format());
+        let shared = self.key.as_ref()?.shared_topic(TopicSet::PUBLISHED);
         (topic.as_str() == shared).then_some(Input::SharedTopic {
             peer,
             is_subscribed,
@@ -186,9 +187,8 @@ impl Gossip {
                 && let Some(message) = batch.message()
                 && let Some(gossipsub) = &mut gossipsub
             {
-                let format = self.shared.writer.format();
                 self.last_published = Some(Instant::now());
-                is_published = publish(gossipsub, state.cluster_key(), format, &space, &message);
+                is_published = publish(gossipsub, state.cluster_key(), &space, &message);
             }
             is_gossip &= is_published || local_events == 0;
             inputs.push(Input::Committed {
@@ -340,18 +340,13 @@ fn topics_of(subscription: &Subscription) -> BTreeSet<Option<SpaceName>> {
 }
 
 /// Publishes a message on each topic of its space. Returns whether any neighbor was sent it.
-fn publish(
-    gossipsub: &mut Gossipsub,
-    key: &ClusterKey,
-    format: u32,
-    space: &SpaceName,
-    message: &[u8],
-) -> bool {
+fn publish(gossipsub: &mut Gossipsub, key: &ClusterKey, space: &SpaceName, message: &[u8]) -> bool {
+    let set = TopicSet::PUBLISHED;
     let mut is_published = false;
     for topic in Topic::all_for(space) {
         let (topic, data) = match topic {
-            Topic::Own => (key.topic(space, format), message.to_vec()),
-            Topic::Shared => (key.shared_topic(format), with_space(space, message)),
+            Topic::Own => (key.topic(space, set), message.to_vec()),
+            Topic::Shared => (key.shared_topic(set), with_space(space, message)),
         };
         match gossipsub.publish(TopicHash::from_raw(topic), data) {
             Ok(_) => is_published = true,

@@ -21,7 +21,6 @@ use libp2p_stream::IncomingStreams;
 use self::rows::{RowBudget, Rows};
 use super::channel::{Channel, Fault, Shared};
 use super::event::Event;
-use super::sync::Version;
 use crate::net::proto::wire::{BATCH_BYTES, BATCH_SPACES_MAX, StreamMessage, response_size};
 use crate::net::proto::{Comparison, Input, OfferReceiver, Tracker};
 use crate::writer::Replicas;
@@ -34,21 +33,12 @@ const FIRST_RESPONSE: usize = 1;
 /// batch of spaces that are up to date.
 const SHORT_BATCH_BYTES: usize = BATCH_BYTES / 15;
 
-/// Forwards the streams that peers open with one version of the protocol.
-///
-/// Returns, and so stops offering the protocol, once the store uses a newer format.
-pub async fn accept(mut incoming: IncomingStreams, shared: Shared, version: Version) {
-    while shared.writer.format() <= version.format()
-        && let Some((peer, stream)) = incoming.next().await
-    {
+/// Forwards the sync streams that peers open.
+pub async fn accept(mut incoming: IncomingStreams, shared: Shared) {
+    while let Some((peer, stream)) = incoming.next().await {
         // This must not wait, because libp2p drops a stream while another one is unclaimed. If the
         // queue is full, the peer tries again.
-        let event = Event::SyncStream {
-            peer,
-            stream,
-            version,
-        };
-        let _ = shared.reports.try_send(event);
+        let _ = shared.reports.try_send(Event::SyncStream { peer, stream });
     }
 }
 
@@ -106,19 +96,12 @@ impl Responder {
             let peer = self.peer;
             let shared = &self.channel.shared;
             match message {
-                StreamMessage::Hello(_) | StreamMessage::Offer(_)
-                    if self.channel.version.hello_limit().is_some() =>
-                {
-                    return Err(later_version());
-                }
                 StreamMessage::Hello(hello) => shared.report(Input::Hello(peer, hello)).await,
                 StreamMessage::Offer(offer) => {
-                    let offer = self.offers.receive(offer).map_err(misbehaved)?;
-                    shared.report(Input::Offer(peer, offer)).await;
-                }
-                StreamMessage::EarlierHello(hello) => {
-                    let (hello, offer) = self.offers.receive_earlier(hello).map_err(misbehaved)?;
-                    shared.report(Input::Hello(peer, hello)).await;
+                    let offer = self
+                        .offers
+                        .receive(offer)
+                        .map_err(|reason| Fault::Peer(reason.into()))?;
                     shared.report(Input::Offer(peer, offer)).await;
                 }
                 StreamMessage::Control(message) => {
@@ -127,9 +110,6 @@ impl Responder {
                 StreamMessage::Request(space, request) => {
                     let answers = self.receive(vec![(space, request)], FIRST_RESPONSE).await?;
                     self.respond(answers).await?;
-                }
-                _ if !self.channel.version.has_batches() => {
-                    return Err(later_version());
                 }
                 StreamMessage::Batch(requests) => self.answer_batch(requests).await?,
                 StreamMessage::Poll => self.answer_poll().await?,
@@ -189,9 +169,6 @@ impl Responder {
                 let reason = "the peer asks for a space that is not replicated";
                 return Err(io::Error::other(reason).into());
             }
-            if request.protocol() > self.channel.version.protocol() {
-                return Err(later_version());
-            }
             if request.compares_versions() {
                 self.tracker.on_pull(space, &shared.writer.journal());
             }
@@ -202,17 +179,9 @@ impl Responder {
             .filter(|space| self.rows.is_postponed(space))
             .cloned()
             .collect();
-        let version = self.channel.version;
         let mut servers = take(&mut self.spaces);
         let job = shared.run_batch(move |replicas| {
-            let answers = answer(
-                replicas,
-                &mut servers,
-                &postponed,
-                version,
-                requests,
-                budget,
-            )?;
+            let answers = answer(replicas, &mut servers, &postponed, requests, budget)?;
             Ok((answers, servers))
         });
         let (mut answers, servers) = job.await?;
@@ -251,14 +220,12 @@ impl Responder {
             return Ok(());
         };
 
-        let version = self.channel.version;
         let state = self.spaces.entry(last.space.clone()).or_default();
         loop {
             let space = last.space.clone();
             let mut server = take(state);
             let job = self.channel.shared.run_batch(move |replicas| {
                 let replica = replicas.get(&space)?;
-                version.check_format(replica)?;
                 Ok((server.next(replica)?, server))
             });
             let (response, server) = job.await?;
@@ -272,20 +239,11 @@ impl Responder {
     }
 }
 
-fn later_version() -> Fault {
-    misbehaved("it sent a message of a later version")
-}
-
-fn misbehaved(reason: &str) -> Fault {
-    Fault::Peer(reason.into())
-}
-
 /// Passes requests to their servers, and collects responses until they have reached `budget` bytes.
 fn answer(
     replicas: &mut Replicas<'_>,
     servers: &mut Servers,
     postponed: &BTreeSet<SpaceName>,
-    version: Version,
     requests: Vec<(SpaceName, Request)>,
     budget: usize,
 ) -> Result<Vec<Answer>, Fault> {
@@ -296,7 +254,6 @@ fn answer(
             break;
         }
         let replica = replicas.get(&space)?;
-        version.check_format(replica)?;
         if postponed.contains(&space) {
             let has_response = !matches!(request, Request::Versions(_));
             bytes += response_size(&Response::Busy);

@@ -11,7 +11,6 @@ use tokio::sync::{mpsc, watch};
 use super::channel::{Channel, Shared};
 use super::inbound;
 use super::outbound::{self, Inbox, Work};
-use super::sync::Version;
 use super::tap::Tapped;
 use super::tap::activity::Activity;
 use super::tasks::Tasks;
@@ -81,11 +80,10 @@ impl Links {
     }
 
     /// Answers the requests on a stream that `peer` has opened, and drops its previous one.
-    pub fn serve(&mut self, peer: PeerId, stream: Stream, version: Version) {
+    pub fn serve(&mut self, peer: PeerId, stream: Stream) {
         let channel = Channel {
             stream: Tapped(stream, Arc::default()),
             shared: self.shared.clone(),
-            version,
         };
         self.inbound_count += 1;
         let task = Tasks::with(inbound::serve(peer, self.inbound_count, channel));

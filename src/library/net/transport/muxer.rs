@@ -145,7 +145,7 @@ type Upgraded<C> = Pin<Box<dyn Future<Output = io::Result<Muxer<C>>> + Send>>;
 
 impl Upgrade {
     /// Fails unless the connection leads to another node, and to the one that was dialed.
-    async fn run<C: Socket>(self, socket: C, protocol: StreamProtocol) -> io::Result<Muxer<C>> {
+    async fn run<C: Socket>(self, socket: C) -> io::Result<Muxer<C>> {
         let wrong_address = self
             .dialed
             .as_ref()
@@ -160,7 +160,7 @@ impl Upgrade {
         }
 
         let reason = if self.is_own {
-            self.run_clone_handshake(socket, &protocol).await.into()
+            self.run_clone_handshake(socket).await.into()
         } else {
             format!("another peer answers there: {}", self.peer)
         };
@@ -180,16 +180,11 @@ impl Upgrade {
     /// Hands the connection over to the clone handshake, and returns why it cannot be used.
     ///
     /// The handshake runs in its own task, because it can outlast the connection timeout.
-    async fn run_clone_handshake(
-        &self,
-        socket: impl Socket,
-        protocol: &StreamProtocol,
-    ) -> &'static str {
+    async fn run_clone_handshake(&self, socket: impl Socket) -> &'static str {
         let (release, encounter) = oneshot::channel();
         let _ = self.events.send(Event::Handshake(Handshake {
             counterpart: Counterpart::SamePeerId(self.dialed.as_ref().map(without_peer)),
-            socket: (*protocol == clone_handshake::PROTOCOL)
-                .then(|| Box::new(socket) as Box<dyn Socket>),
+            socket: Box::new(socket),
             release: Some(release),
         }));
 
@@ -205,14 +200,13 @@ impl Upgrade {
 
 impl UpgradeInfo for Upgrade {
     type Info = StreamProtocol;
-    type InfoIter = Vec<StreamProtocol>;
+    type InfoIter = [StreamProtocol; 1];
 
     fn protocol_info(&self) -> Self::InfoIter {
-        match (self.is_own, &self.dialed) {
-            (false, _) => vec![YAMUX],
-            (true, Some(_)) => vec![clone_handshake::PROTOCOL],
-            // Only an old version uses yamux with its own peer id.
-            (true, None) => vec![clone_handshake::PROTOCOL, YAMUX],
+        if self.is_own {
+            [clone_handshake::PROTOCOL]
+        } else {
+            [YAMUX]
         }
     }
 }
@@ -222,8 +216,8 @@ impl<C: Socket> InboundConnectionUpgrade<C> for Upgrade {
     type Error = io::Error;
     type Future = Upgraded<C>;
 
-    fn upgrade_inbound(self, socket: C, protocol: StreamProtocol) -> Self::Future {
-        Box::pin(self.run(socket, protocol))
+    fn upgrade_inbound(self, socket: C, _: StreamProtocol) -> Self::Future {
+        Box::pin(self.run(socket))
     }
 }
 
@@ -232,8 +226,8 @@ impl<C: Socket> OutboundConnectionUpgrade<C> for Upgrade {
     type Error = io::Error;
     type Future = Upgraded<C>;
 
-    fn upgrade_outbound(self, socket: C, protocol: StreamProtocol) -> Self::Future {
-        Box::pin(self.run(socket, protocol))
+    fn upgrade_outbound(self, socket: C, _: StreamProtocol) -> Self::Future {
+        Box::pin(self.run(socket))
     }
 }
 

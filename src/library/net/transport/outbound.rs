@@ -27,13 +27,12 @@ use super::batch::{Batch, Pull, Received, invalid_answer};
 use super::channel::{
     Channel, DECODED_FRAMES_MAX, FRAME_TIMEOUT, Fault, Shared, sleep_after_failures,
 };
-use super::sync::PROTOCOLS;
+use super::sync::PROTOCOL;
 use super::tap::Tapped;
 use super::tap::activity::Activity;
 use crate::directory::{Heard, Source};
 use crate::net::proto::wire::{
-    BATCH_BYTES, BATCH_SPACES_MAX, CHANGED_MAX, ControlMessage, OFFER_PAGE, StreamMessage,
-    response_size,
+    BATCH_BYTES, CHANGED_MAX, ControlMessage, OFFER_PAGE, StreamMessage, response_size,
 };
 use crate::net::proto::{Input, OfferSender, Offered, Polled, PullResult, Tracker};
 use crate::process::Arrivals;
@@ -73,7 +72,7 @@ pub async fn run(
 
             let mut puller = Puller {
                 peer,
-                offers: OfferSender::new(peer, channel.version.hello_limit(), OFFER_PAGE),
+                offers: OfferSender::new(OFFER_PAGE),
                 channel,
                 clients: BTreeMap::new(),
                 offered,
@@ -94,37 +93,27 @@ pub async fn run(
     }
 }
 
-/// Opens a stream with the newest protocol that the peer supports.
+/// Opens a stream, and reports whether the peer supports the protocol.
 async fn open(
     shared: &Shared,
     peer: PeerId,
     control: &mut Control,
     activity: &Arc<Activity>,
 ) -> Option<Channel> {
-    for (protocol, version) in PROTOCOLS {
-        if shared.writer.format() > version.format() {
-            break;
+    match timeout(OPEN_TIMEOUT, control.open_stream(peer, PROTOCOL)).await {
+        Ok(Ok(stream)) => {
+            shared.report(Input::OutboundStream(peer)).await;
+            Some(Channel {
+                stream: Tapped(stream, activity.clone()),
+                shared: shared.clone(),
+            })
         }
-        match timeout(OPEN_TIMEOUT, control.open_stream(peer, protocol)).await {
-            Ok(Ok(stream)) => {
-                shared
-                    .report(Input::OutboundStream(peer, version.hello_limit()))
-                    .await;
-                if let Some(level) = version.control_level() {
-                    shared.report(Input::ControlStream(peer, level)).await;
-                }
-                return Some(Channel {
-                    stream: Tapped(stream, activity.clone()),
-                    shared: shared.clone(),
-                    version,
-                });
-            }
-            Ok(Err(OpenStreamError::UnsupportedProtocol(_))) => {}
-            _ => return None,
+        Ok(Err(OpenStreamError::UnsupportedProtocol(_))) => {
+            shared.report(Input::Incompatible(peer)).await;
+            None
         }
+        _ => None,
     }
-    shared.report(Input::Incompatible(peer)).await;
-    None
 }
 
 /// The stream on which this node pulls.
@@ -188,13 +177,10 @@ impl Puller {
     /// Runs a poll, and reports it to the state machine even if it fails.
     async fn poll(&mut self) -> Result<(), Fault> {
         let mut polled = Polled::unanswered(self.peer, Instant::now());
-        let mut result = Ok(());
-        if self.channel.version.has_batches() {
-            match self.find_changes().await {
-                Ok(changed) => polled.changed = changed,
-                Err(fault) => result = Err(fault),
-            }
-        }
+        let result = self
+            .find_changes()
+            .await
+            .map(|changed| polled.changed = changed);
         self.channel.shared.report(Input::Polled(polled)).await;
         result
     }
@@ -339,28 +325,19 @@ impl Puller {
         receiving.await
     }
 
-    /// Starts as many pulls as the peer's version can run together.
+    /// Starts as many pulls as fit in one message.
     async fn start(&mut self, batch: &mut Batch) -> Result<Vec<Pull>, Fault> {
         let shared = &self.channel.shared;
-        let version = self.channel.version;
-        let count = if version.has_batches() {
-            BATCH_SPACES_MAX
-        } else {
-            1
-        };
-
         let mut clients = Vec::new();
-        for space in batch.start(count) {
+        for space in batch.start() {
             self.tracker.on_pull(&space, &shared.writer.journal());
-            let client = self.clients.remove(&space);
-            let client = client.unwrap_or_else(|| Client::new(version.protocol()));
+            let client = self.clients.remove(&space).unwrap_or_default();
             clients.push((client, space));
         }
         let peer = self.peer;
         let job = shared.run_batch(move |replicas| {
             let start = |(client, space)| {
                 let replica = replicas.get(&space)?;
-                version.check_format(replica)?;
                 Pull::start(peer, space, client, replica)
             };
             clients.into_iter().map(start).collect()

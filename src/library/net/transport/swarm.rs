@@ -39,13 +39,14 @@ use tokio::sync::{oneshot, watch};
 
 use super::event::{EventSender, Socket};
 use super::gate::Gate;
+use super::gossip::guard::Guard;
 use super::meter::{Counter, Meter};
 use super::muxer::Upgrade;
+use super::sync::AGENT;
 use super::tap::Tapped;
 use crate::net::error::cannot_start;
 use crate::net::proto::links::address::ADDRESSES_MAX;
-use crate::net::proto::wire::EARLIER_OFFERED_MAX;
-use crate::net::proto::{ClusterKey, Keys};
+use crate::net::proto::{ClusterKey, Keys, SUBSCRIBED_MAX, TopicSet};
 use crate::net::settings::Settings;
 use crate::writer::{Result, lock};
 
@@ -76,9 +77,9 @@ const CONTROL_SIZE: usize = 256 * 1024;
 /// message. Exceeding it silently stops gossip on the connection.
 const TRANSMIT_SIZE: usize = CONTROL_SIZE + 16 * 1024;
 const _: () = assert!(TRANSMIT_SIZE >= GOSSIP_MESSAGE_MAX + 16 * 1024);
-/// The most topics per peer: earlier versions have one for each offered space and disk format.
-/// See [`ClusterKey::topic`].
-const TOPICS_MAX: usize = 3 * EARLIER_OFFERED_MAX;
+/// The most topics per peer. A node has its own topics and the shared one in each set. Twice that
+/// leaves room for new subscriptions that overtake the end of the previous ones.
+const TOPICS_MAX: usize = 2 * TopicSet::ALL.len() * (SUBSCRIBED_MAX + 1);
 /// The most messages queued for a slow peer, at most 6 MiB. Pulls make up for dropped ones.
 const QUEUE_MAX: usize = 128;
 /// How long gossipsub remembers message ids. The default of 60 s would take too much memory.
@@ -99,7 +100,7 @@ pub struct Behaviour {
     pub gate: Gate,
     pub identify: identify::Behaviour,
     pub ping: ping::Behaviour,
-    pub gossip: Toggle<Gossipsub>,
+    pub gossip: Guard<Gossipsub>,
     /// Enabled later by `discovery.rs`.
     pub mdns: Toggle<mdns::tokio::Behaviour>,
     /// A second instance, because each handles only one IP version.
@@ -267,7 +268,7 @@ impl Behaviour {
             .with_max_established_per_peer(Some(CONNECTIONS_PER_PEER))
             .with_max_established(Some(CONNECTIONS_MAX));
         let identify = identify::Config::new("/consilience/1".into(), keypair.public())
-            .with_agent_version(concat!("consilience/", env!("CARGO_PKG_VERSION")).into())
+            .with_agent_version(AGENT.into())
             .with_hide_listen_addrs(true) // see `LocalAddresses::announce`
             .with_cache_size(0);
         let ping = ping::Config::new()
@@ -278,7 +279,7 @@ impl Behaviour {
             gate: Gate::default(),
             identify: identify::Behaviour::new(identify),
             ping: ping::Behaviour::new(ping),
-            gossip: gossip.into(),
+            gossip: Guard::new(gossip),
             mdns: None.into(),
             mdns_v6: None.into(),
             streams: libp2p_stream::Behaviour::new(),

@@ -1,6 +1,7 @@
 //! Tests a real node against a bare libp2p swarm that plays the peer.
 
 mod batches;
+mod versions;
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use consilience_crdt::replica::Request;
 use futures::{AsyncReadExt, AsyncWriteExt, StreamExt};
 use libp2p::identity::Keypair;
 use libp2p::swarm::SwarmEvent;
-use libp2p::{StreamProtocol, Swarm, gossipsub};
+use libp2p::{Swarm, gossipsub};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
@@ -17,12 +18,12 @@ use tokio::time::{sleep, timeout};
 use super::clone_handshake;
 use super::meter::Meter;
 use super::swarm::{self, Behaviour, BehaviourEvent};
-use super::sync::PROTOCOLS;
+use super::sync::{COMPRESSION, PROTOCOL};
 use crate::net::proto::membership::roster::{BATCH_MAX, Heartbeat};
-use crate::net::proto::wire::{ControlMessage, EarlierHello, StreamMessage};
+use crate::net::proto::wire::{ControlMessage, Hello, StreamMessage};
 use crate::net::proto::{Keys, SUBSCRIBED_MAX, Ticket};
 use crate::net::settings::Settings;
-use crate::process::{PeerState, PeerStatus};
+use crate::process::PeerStatus;
 use crate::{Config, Store};
 
 fn runtime() -> Runtime {
@@ -110,7 +111,7 @@ async fn send(ticket: &Ticket, identity: &Keypair, bytes: Vec<u8>) {
                 let mut control = control.clone();
                 let bytes = bytes.clone();
                 tokio::spawn(async move {
-                    let mut stream = control.open_stream(peer, PROTOCOLS[4].0.clone()).await?;
+                    let mut stream = control.open_stream(peer, PROTOCOL).await?;
                     stream.write_all(&bytes).await?;
                     stream.flush().await?;
                     // Keeps the stream open until the connection ends.
@@ -120,42 +121,6 @@ async fn send(ticket: &Ticket, identity: &Keypair, bytes: Vec<u8>) {
             }
             SwarmEvent::ConnectionClosed { .. } => return,
             _ => {}
-        }
-    }
-}
-
-#[test]
-fn a_peer_without_this_protocol_needs_an_upgrade() {
-    let (store, ticket) = start();
-    let identity = Keypair::generate_ed25519();
-    let needs_upgrade = async {
-        let is_outdated = |peer: &PeerStatus| peer.state == PeerState::NeedsUpgrade;
-        while !store.cluster().peers().unwrap().iter().any(is_outdated) {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-
-    let runtime = runtime();
-    runtime.block_on(async {
-        tokio::select! {
-            () = send(&ticket, &identity, Vec::new()) => panic!("disconnected"),
-            result = timeout(Duration::from_secs(60), needs_upgrade) => result.unwrap(),
-        }
-    });
-}
-
-/// Connects, and returns whether the peer accepts a stream with this protocol.
-async fn accepts(ticket: &Ticket, protocol: StreamProtocol) -> bool {
-    let mut swarm = member(ticket, &Keypair::generate_ed25519());
-    let mut control = swarm.behaviour().streams.new_control();
-    let connected = |event: &_| matches!(event, SwarmEvent::ConnectionEstablished { .. });
-    while !connected(&swarm.select_next_some().await) {}
-    let opened = control.open_stream(ticket.peer, protocol);
-    tokio::pin!(opened);
-    loop {
-        tokio::select! {
-            opened = &mut opened => return opened.is_ok(),
-            _ = swarm.select_next_some() => {}
         }
     }
 }
@@ -171,6 +136,8 @@ fn peers_receive_subscriptions_for_the_maximum_number_of_spaces() {
     let runtime = runtime();
     runtime.block_on(async {
         let mut swarm = member(&ticket, &Keypair::generate_ed25519());
+        let mut control = swarm.behaviour().streams.new_control();
+        let _incoming = control.accept(PROTOCOL).unwrap();
         let subscribed = async {
             let mut topics = 0;
             while topics < 3 * SUBSCRIBED_MAX {
@@ -187,33 +154,9 @@ fn peers_receive_subscriptions_for_the_maximum_number_of_spaces() {
 }
 
 #[test]
-#[ignore = "slow, but part of .ci/run"]
-fn a_store_refuses_protocols_of_versions_that_cannot_read_it() {
-    let (store, ticket) = start();
-
-    let runtime = runtime();
-    let accepts = |protocol| runtime.block_on(accepts(&ticket, protocol));
-    let accepted = || PROTOCOLS.map(|(protocol, _)| accepts(protocol));
-    assert_eq!(accepted(), [true; 9]);
-    let observe = |new| store.space("s").unwrap().observe(new).unwrap();
-    // The first stream after the change may still open, but gets no answer.
-    observe(crate::Observation::new("p").text("a text"));
-    accepted();
-    assert_eq!(
-        accepted(),
-        [true, true, true, true, true, true, true, true, false]
-    );
-    observe(crate::Observation::new("p").strength(0.5));
-    accepted();
-    assert_eq!(
-        accepted(),
-        [true, true, true, true, true, true, false, false, false]
-    );
-}
-
-#[test]
 fn a_peer_that_sends_malformed_data_must_wait() {
     let (store, ticket) = start();
+    let frames = |message: &StreamMessage| codec::frames_with(message, COMPRESSION).concat();
     let space = SpaceName::new("default").unwrap();
     store.space(&space).unwrap();
     let request = Request::Compare {
@@ -221,12 +164,12 @@ fn a_peer_that_sends_malformed_data_must_wait() {
         nodes: Vec::new(),
         digests: vec![7; 8],
     };
-    let request = codec::frames(&StreamMessage::Request(space, request)).concat();
-    let hello = EarlierHello {
+    let request = frames(&StreamMessage::Request(space, request));
+    let hello = Hello {
         name: "x".repeat(1000),
-        ..EarlierHello::default()
+        ..Hello::default()
     };
-    let hello = codec::frames(&StreamMessage::EarlierHello(hello)).concat();
+    let hello = frames(&StreamMessage::Hello(hello));
     let heartbeat = Heartbeat {
         node: 1,
         age: 0,
@@ -239,16 +182,12 @@ fn a_peer_that_sends_malformed_data_must_wait() {
         heartbeats: vec![heartbeat; 2 * BATCH_MAX],
     });
     let messages = [
-        (codec::frames(&heartbeats).concat(), "too many heartbeats"),
+        (frames(&heartbeats), "too many heartbeats"),
         (vec![0xff; 6], "version"),
         (vec![0xff, 0xff, 0xff, 0xff, 1, 0], "too long"),
         (vec![1, 0, 0, 0, 1, 0, 7], "malformed"),
         (request, "wrong number of digests"),
         (hello, "name is too long"),
-        (
-            codec::frames(&StreamMessage::Poll).concat(),
-            "later version",
-        ),
     ];
 
     let runtime = runtime();

@@ -1,4 +1,4 @@
-//! Attacks with abridged states, which version 8 of the protocol has added.
+//! Attacks with abridged states.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde_bytes::{ByteBuf, Bytes};
 
 use super::SPACE;
 use super::victim::Victim;
-use super::wire::{Protocol, Request, decode, encode, request, response};
+use super::wire::{Request, decode, encode, response};
 use crate::run;
 
 /// The last piece of a state with one entry, whose digest is wrong.
@@ -38,40 +38,30 @@ fn catch_up(name: &str, message: &[u8], bytes: &[u8]) -> Vec<u8> {
 #[test]
 #[ignore = "slow"]
 fn forged_abridged_states_are_refused() {
-    let victim = Victim::start(Protocol::NEWEST);
+    let victim = Victim::start();
     let unmatched = response("f", [0; 0]);
     let unrequested = "another request";
-    for (name, version, refusal, bytes) in [
-        ("noise", 8, "malformed", abridged(b"noise", 1)),
-        ("no bitmap", 8, "wrong length", abridged(&piece(&[]), 1)),
+    for (name, refusal, bytes) in [
+        ("noise", "malformed", abridged(b"noise", 1)),
+        ("no bitmap", "wrong length", abridged(&piece(&[]), 1)),
         (
             "a long bitmap",
-            8,
             "wrong length",
             abridged(&piece(&vec![255; 100_000]), 1),
         ),
         (
             "nothing omitted",
-            8,
             "omit too much",
             abridged(&piece(&[1]), 0),
         ),
         (
             // The victim asks for the whole state, and gets the abridged one again.
             "a wrong digest",
-            8,
             unrequested,
             [abridged(&piece(&[1]), u64::MAX), unmatched].concat(),
         ),
-        (
-            "a state in version 7",
-            7,
-            unrequested,
-            abridged(&piece(&[1]), 1),
-        ),
     ] {
-        victim.survives(name, Some(refusal), |mut target| async move {
-            target.protocol = Protocol(version);
+        victim.survives(name, Some(refusal), |target| async move {
             let answer = |name: &str, message: &[u8]| catch_up(name, message, &bytes);
             target.connect().await?.serve(answer).await
         });
@@ -81,18 +71,4 @@ fn forged_abridged_states_are_refused() {
         &["get", "--space", SPACE, "--exact", "forged"],
     );
     assert!(!read.status.success(), "{read:?}");
-}
-
-#[test]
-#[ignore = "slow"]
-fn requests_for_abridged_states_need_version_8() {
-    let victim = Victim::start(Protocol(7));
-    for (name, message) in [
-        ("a fetch", request("a", [([0; 0], Bytes::new(&[]))])),
-        ("a finish", request("x", (0, [0; 0], true))),
-    ] {
-        victim.survives(name, Some("later version"), |target| async move {
-            target.connect().await?.send(&message).await
-        });
-    }
 }

@@ -1,4 +1,4 @@
-//! Attacks with batches and polls, which the protocol has had since version 7.
+//! Attacks with batches and polls.
 
 use std::io;
 
@@ -10,7 +10,7 @@ use serde_bytes::Bytes;
 use super::member::{Member, Target};
 use super::victim::Victim;
 use super::wire::{
-    FRAME_MAX, POLL, Protocol, compressed, encode, frame, is_named, named, receive, requested,
+    FRAME_MAX, POLL, compressed, encode, frame, is_named, named, receive, requested,
 };
 use super::{SPACE, stall};
 use crate::ok;
@@ -19,7 +19,7 @@ use crate::ok;
 const SPACES: [&str; 2] = [SPACE, "other"];
 
 fn start_with_two_spaces() -> Victim {
-    let victim = Victim::start(Protocol::NEWEST);
+    let victim = Victim::start();
     ok(&victim.store, &["cite", "--space", SPACES[1], "a", "b"]);
     victim
 }
@@ -41,7 +41,7 @@ async fn await_batch(target: &Target) -> io::Result<(Member, Stream, Stream)> {
     let mut member = target.connect().await?;
     let (own, mut stream) = member.offer(&SPACES).await?;
     loop {
-        let message = receive(&mut stream, target.protocol).await?;
+        let message = receive(&mut stream).await?;
         if is_named(&message, "b") {
             return Ok((member, own, stream));
         }
@@ -71,12 +71,6 @@ fn invalid_batches_are_refused() {
             target.connect().await?.send(&message).await
         });
     }
-
-    let refusal = Some("later version");
-    victim.survives("an old protocol", refusal, |mut target| async move {
-        target.protocol = Protocol::OLDEST;
-        target.connect().await?.send(&fetch_all(&SPACES)).await
-    });
 }
 
 #[test]
@@ -110,7 +104,7 @@ fn forged_answers_to_batches_are_refused() {
     let counts = |counts: &[u32]| frame(0, &encode(&counts));
     let events = encode(&named("e", Bytes::new(&vec![0; FRAME_MAX - 16])));
     let length = u32::try_from(events.len()).unwrap();
-    let events = compressed(victim.protocol, 0, length, &events);
+    let events = compressed(0, length, &events);
 
     for (name, bytes) in [
         ("no answer", counts(&[])),
@@ -131,19 +125,19 @@ fn forged_answers_to_batches_are_refused() {
 #[test]
 #[ignore = "slow"]
 fn a_forged_answer_to_a_poll_is_refused() {
-    let victim = Victim::start(Protocol::NEWEST);
+    let victim = Victim::start();
     let refusal = Some("too many changed spaces");
     victim.survives("50,000 changes", refusal, |target| async move {
         let mut member = target.connect().await?;
         let (_own, mut stream) = member.pulled().await?;
-        requested(&mut stream, target.protocol).await?;
+        requested(&mut stream).await?;
 
         // The victim polls once a pull has found both nodes equal, and nothing has changed since.
         loop {
             stream.write_all(&frame(0, &encode(&"="))).await?;
             stream.flush().await?;
             loop {
-                let message = receive(&mut stream, target.protocol).await?;
+                let message = receive(&mut stream).await?;
                 if message == encode(&POLL) {
                     return answer(stream, &frame(0, &encode(&vec![SPACE; 50_000]))).await;
                 }

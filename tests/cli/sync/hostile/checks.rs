@@ -1,4 +1,4 @@
-//! Attacks with checks and buckets, which version 8 of the protocol has added.
+//! Attacks with checks and buckets.
 
 use futures::{AsyncReadExt, AsyncWriteExt};
 use serde_bytes::Bytes;
@@ -6,7 +6,7 @@ use serde_bytes::Bytes;
 use super::batches::answer;
 use super::stall;
 use super::victim::Victim;
-use super::wire::{FRAME_MAX, Protocol, next_request, request, response};
+use super::wire::{FRAME_MAX, next_request, request, response};
 
 /// A check with digests that the victim does not have.
 fn check() -> Vec<u8> {
@@ -21,7 +21,7 @@ fn pull_with_buckets(bitmap: &[u8]) -> Vec<u8> {
 #[test]
 #[ignore = "slow"]
 fn invalid_checks_are_refused() {
-    let victim = Victim::start(Protocol::NEWEST);
+    let victim = Victim::start();
     let after_check = |bitmap: &[u8]| [check(), pull_with_buckets(bitmap)].concat();
     for (name, refusal, message) in [
         ("one digest", "malformed", request("k", [1])),
@@ -39,16 +39,6 @@ fn invalid_checks_are_refused() {
         });
     }
 
-    for (name, message) in [
-        ("a check in version 7", check()),
-        ("buckets in version 7", pull_with_buckets(&[1])),
-    ] {
-        victim.survives(name, Some("later version"), |mut target| async move {
-            target.protocol = Protocol(7);
-            target.connect().await?.send(&message).await
-        });
-    }
-
     let target = victim.target();
     let versions = async { target.connect().await?.versions().await };
     let versions = victim.runtime.block_on(versions).unwrap();
@@ -58,7 +48,7 @@ fn invalid_checks_are_refused() {
 #[test]
 #[ignore = "slow"]
 fn a_node_survives_floods_of_checks() {
-    let victim = Victim::start(Protocol::NEWEST);
+    let victim = Victim::start();
     victim.survives("checks without a pull", None, |target| async move {
         let mut member = target.connect().await?;
         let (mut reader, mut writer) = member.open().await?.split();
@@ -80,7 +70,7 @@ fn a_node_survives_floods_of_checks() {
 #[test]
 #[ignore = "slow"]
 fn forged_answers_to_a_check_are_refused() {
-    let victim = Victim::start(Protocol::NEWEST);
+    let victim = Victim::start();
     let buckets = |length| response("u", Bytes::new(&vec![0; length]));
     let invalid = "invalid list of buckets";
     for (name, refusal, bytes) in [
@@ -96,7 +86,7 @@ fn forged_answers_to_a_check_are_refused() {
         victim.survives(name, Some(refusal), |target| async move {
             let mut member = target.connect().await?;
             let (_own, mut stream) = member.pulled().await?;
-            assert_eq!(next_request(&mut stream, target.protocol).await?.0, "k");
+            assert_eq!(next_request(&mut stream).await?.0, "k");
             answer(stream, &bytes).await
         });
     }

@@ -24,7 +24,9 @@ use serde::de::IgnoredAny;
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
-use super::wire::{Protocol, Request, decode, hello_with, requested, response, subscription};
+use super::wire::{
+    Request, VERSION, decode, hello_with, protocol, requested, response, subscription,
+};
 use super::{LIMIT, SPACE};
 
 const GOSSIP: StreamProtocol = StreamProtocol::new("/meshsub/1.1.0");
@@ -34,17 +36,17 @@ const GOSSIP: StreamProtocol = StreamProtocol::new("/meshsub/1.1.0");
 pub struct Target {
     pub key: Vec<u8>,
     pub address: Multiaddr,
-    pub protocol: Protocol,
+    pub version: u32,
 }
 
 impl Target {
-    pub fn new(key_file: &Path, address: &str, protocol: Protocol) -> Self {
+    pub fn new(key_file: &Path, address: &str) -> Self {
         let text = fs::read_to_string(key_file).unwrap();
         let digits = |at| u8::from_str_radix(&text[at..at + 2], 16).unwrap();
         Self {
             key: (0..64).step_by(2).map(digits).collect(),
             address: address.parse().unwrap(),
-            protocol,
+            version: VERSION,
         }
     }
 
@@ -122,7 +124,7 @@ impl Target {
             .with_swarm_config(|swarm| swarm.with_idle_connection_timeout(LIMIT))
             .build();
         let mut control = swarm.behaviour().streams.new_control();
-        let pulls = control.accept(self.protocol.name()).unwrap();
+        let pulls = control.accept(protocol(self.version)).unwrap();
         let mut gossip = control.accept(GOSSIP).unwrap();
         swarm.dial(self.address.clone()).unwrap();
         let victim = loop {
@@ -150,7 +152,7 @@ impl Target {
         gossip.write_all(&subscription(&self.topic())).await?;
         Ok(Member {
             victim,
-            protocol: self.protocol,
+            version: self.version,
             control,
             pulls,
             gossip,
@@ -170,7 +172,7 @@ struct Protocols {
 /// A connected peer that has the cluster key and can send arbitrary messages.
 pub struct Member {
     victim: PeerId,
-    pub protocol: Protocol,
+    pub version: u32,
     control: Control,
     /// Streams that the victim opens to pull.
     pulls: IncomingStreams,
@@ -183,7 +185,7 @@ pub struct Member {
 impl Member {
     /// Opens a stream on which the victim answers requests.
     pub async fn open(&mut self) -> io::Result<Stream> {
-        open(&mut self.control, self.victim, self.protocol.name()).await
+        open(&mut self.control, self.victim, protocol(self.version)).await
     }
 
     /// Sends bytes, and waits until the victim ends the stream.
@@ -202,7 +204,7 @@ impl Member {
     /// Offers spaces. Returns this member's stream, and the one on which the victim pulls.
     pub async fn offer(&mut self, spaces: &[&str]) -> io::Result<(Stream, Stream)> {
         let mut own = self.open().await?;
-        own.write_all(&hello_with(self.protocol, spaces)).await?;
+        own.write_all(&hello_with(spaces)).await?;
         own.flush().await?;
         let (_, stream) = self.pulls.next().await.ok_or(io::ErrorKind::NotConnected)?;
         Ok((own, stream))
@@ -219,7 +221,7 @@ impl Member {
         );
 
         let (_own, mut stream) = self.pulled().await?;
-        let (_, message) = requested(&mut stream, self.protocol).await?;
+        let (_, message) = requested(&mut stream).await?;
         Ok(decode::<Request<Pull>>(&message)
             .remove("r")
             .unwrap()
@@ -238,7 +240,7 @@ impl Member {
         let (_own, mut stream) = self.pulled().await?;
         let mut follows_pull = false;
         loop {
-            let (name, request) = requested(&mut stream, self.protocol).await?;
+            let (name, request) = requested(&mut stream).await?;
             let bytes = if follows_pull && name == "g" {
                 response("f", [0; 0])
             } else {

@@ -1,9 +1,9 @@
-//! Attacks on the lists of spaces that version 9 of the protocol sends in pages.
+//! Attacks on the lists of spaces that peers send in pages.
 
 use futures::AsyncWriteExt;
 
 use super::victim::Victim;
-use super::wire::{Protocol, UNUSED, hello, offer, pull, receive};
+use super::wire::{UNUSED, hello, offer, pull, receive};
 
 const PAGE: usize = 512;
 const OFFERED_MAX: usize = 65_535;
@@ -12,17 +12,13 @@ const OFFERED_MAX: usize = 65_535;
 fn pages(count: usize, page: usize) -> Vec<u8> {
     let names: Vec<_> = (0..count).map(|number| format!("{number:z>200}")).collect();
     let pages = names.chunks(page).map(|names| offer(names, UNUSED, true));
-    [hello(Protocol::NEWEST)]
-        .into_iter()
-        .chain(pages)
-        .flatten()
-        .collect()
+    [hello()].into_iter().chain(pages).flatten().collect()
 }
 
 #[test]
 #[ignore = "slow"]
 fn invalid_offers_are_refused() {
-    let victim = Victim::start(Protocol::NEWEST);
+    let victim = Victim::start();
     for (name, refusal, message) in [
         ("a long page", "in one message", pages(PAGE + 1, PAGE + 1)),
         ("a long list", "too many spaces", pages(OFFERED_MAX, PAGE)),
@@ -33,29 +29,19 @@ fn invalid_offers_are_refused() {
             target.connect().await?.send(&message).await
         });
     }
-
-    let name = "an offer in version 8";
-    victim.survives(name, Some("later version"), |mut target| async move {
-        target.protocol = Protocol(8);
-        target
-            .connect()
-            .await?
-            .send(&offer(&["a"], UNUSED, true))
-            .await
-    });
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_node_survives_the_longest_list_of_spaces() {
-    let victim = Victim::start(Protocol::NEWEST);
+    let victim = Victim::start();
     victim.survives("the longest list", None, |target| async move {
         let mut member = target.connect().await?;
         let mut stream = member.open().await?;
         stream.write_all(&pages(OFFERED_MAX - 1, PAGE)).await?;
         stream.write_all(&pull(&[])).await?;
         stream.flush().await?;
-        receive(&mut stream, target.protocol).await?;
+        receive(&mut stream).await?;
         Ok((member, stream))
     });
 }

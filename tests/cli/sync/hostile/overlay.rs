@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::SPACE;
 use super::member::{Member, Target};
 use super::victim::Victim;
-use super::wire::{Protocol, encode, frame, hello, named, pull, receive};
+use super::wire::{encode, frame, hello, named, pull, receive};
 
 fn control(name: &'static str, value: impl Serialize) -> Vec<u8> {
     frame(0, &encode(&named("n", named(name, value))))
@@ -41,18 +41,18 @@ fn announcements(count: usize, spaces: Range<u64>) -> Vec<u8> {
 async fn flood(target: &Target, messages: Vec<Vec<u8>>) -> io::Result<(Member, Stream)> {
     let mut member = target.connect().await?;
     let mut stream = member.open().await?;
-    for message in [vec![hello(member.protocol)], messages, vec![pull(&[])]].concat() {
+    for message in [vec![hello()], messages, vec![pull(&[])]].concat() {
         stream.write_all(&message).await?;
     }
     stream.flush().await?;
-    receive(&mut stream, target.protocol).await?;
+    receive(&mut stream).await?;
     Ok((member, stream))
 }
 
 #[test]
 #[ignore = "slow"]
 fn oversized_control_messages_are_refused() {
-    let victim = Victim::start(Protocol::NEWEST);
+    let victim = Victim::start();
     let summary: BTreeMap<u64, u64> = (0..10_000).map(|node| (node, 1)).collect();
     let invalid = "too many or invalid placement announcements";
     for (name, refusal, message) in [
@@ -70,7 +70,7 @@ fn oversized_control_messages_are_refused() {
 #[test]
 #[ignore = "slow"]
 fn a_node_survives_floods_of_forged_nodes() {
-    let victim = Victim::start(Protocol::NEWEST);
+    let victim = Victim::start();
     victim.survives("20,000 heartbeats", None, |target| async move {
         let message = |batch: u64| heartbeats(batch * 1_000..(batch + 1) * 1_000);
         flood(&target, (0..20).map(message).collect()).await
@@ -84,7 +84,7 @@ fn a_node_survives_floods_of_forged_nodes() {
 #[test]
 #[ignore = "slow"]
 fn a_node_survives_floods_of_barriers_and_handoffs() {
-    let victim = Victim::start(Protocol::NEWEST);
+    let victim = Victim::start();
     victim.survives("barriers without end", None, |target| async move {
         let message = |id: u64| control("q", (id, u64::MAX, false));
         flood(&target, (0..20_000).map(message).collect()).await

@@ -7,12 +7,12 @@ use serde_bytes::Bytes;
 
 use super::SPACE;
 use super::victim::Victim;
-use super::wire::{Protocol, encode, event, gossip, named};
+use super::wire::{encode, event, gossip, named};
 use crate::{ok, until};
 
 /// Starts a victim with too many spaces to have a topic for each.
 fn start_with_many_spaces() -> (Victim, Store) {
-    let victim = Victim::start(Protocol::NEWEST);
+    let victim = Victim::start();
     let store = Store::options().attached().open(&victim.store).unwrap();
     for tenant in 0..260 {
         store.space(format!("tenant-{tenant}")).unwrap();

@@ -12,7 +12,6 @@ use tokio::time::timeout;
 
 use super::SPACE;
 use super::member::Target;
-use super::wire::Protocol;
 use crate::samples::data;
 use crate::{LIMIT, Served, json, ok, until};
 
@@ -25,24 +24,14 @@ pub struct Victim {
     pub store: PathBuf,
     pub served: Served,
     pub runtime: Runtime,
-    /// The only version that the hostile peers speak.
-    pub protocol: Protocol,
 }
 
 /// A running attack. Its result is whatever must stay alive during the checks.
 type Attack = futures::future::BoxFuture<'static, io::Result<Box<dyn Send>>>;
 
 impl Victim {
-    /// Starts one victim after the other, for the oldest and the newest version of the protocol.
-    pub fn for_each_protocol() -> impl Iterator<Item = Self> {
-        [Protocol::OLDEST, Protocol::NEWEST]
-            .into_iter()
-            .map(Self::start)
-    }
-
     /// Starts a process with a few hundred patterns, and syncs an honest node with it.
-    pub fn start(protocol: Protocol) -> Self {
-        println!("{}", protocol.name());
+    pub fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let store = folder.path().join("victim");
         let patterns = &data(folder.path())[0];
@@ -56,7 +45,6 @@ impl Victim {
             store,
             served,
             runtime: Runtime::new().unwrap(),
-            protocol,
         };
         victim.sync("before");
         victim
@@ -174,10 +162,6 @@ impl Victim {
     }
 
     pub fn target(&self) -> Target {
-        Target::new(
-            &self.store.join("cluster.key"),
-            self.served.address(),
-            self.protocol,
-        )
+        Target::new(&self.store.join("cluster.key"), self.served.address())
     }
 }

@@ -23,37 +23,12 @@ pub const POLL: &str = "p";
 const USED: &str = "u";
 pub const UNUSED: &str = "n";
 
-/// A version of the sync protocol.
-#[derive(Clone, Copy)]
-pub struct Protocol(pub u32);
+/// The version of the sync protocol that these messages belong to.
+pub const VERSION: u32 = 9;
 
-impl Protocol {
-    pub const OLDEST: Self = Self(1);
-    pub const NEWEST: Self = Self(9);
-
-    pub fn name(self) -> StreamProtocol {
-        StreamProtocol::try_from_owned(format!("/consilience/sync/{}", self.0)).unwrap()
-    }
-
-    fn uses_zstd(self) -> bool {
-        self.0 >= 6
-    }
-
-    fn compress(self, bytes: &[u8]) -> Vec<u8> {
-        if self.uses_zstd() {
-            zstd::bulk::compress(bytes, 1).unwrap()
-        } else {
-            lz4_flex::block::compress(bytes)
-        }
-    }
-
-    fn decompress(self, block: &[u8]) -> Vec<u8> {
-        if self.uses_zstd() {
-            zstd::bulk::decompress(block, FRAME_MAX).unwrap()
-        } else {
-            lz4_flex::block::decompress(block, FRAME_MAX).unwrap()
-        }
-    }
+/// The name of a version of the sync protocol.
+pub fn protocol(version: u32) -> StreamProtocol {
+    StreamProtocol::try_from_owned(format!("/consilience/sync/{version}")).unwrap()
 }
 
 /// A request from the victim: `{"r": [space, {name: content}]}`.
@@ -61,9 +36,9 @@ pub type Request<T> = BTreeMap<String, (String, BTreeMap<String, T>)>;
 
 /// Like [`next_request`], but answers each check with one bucket that differs, so that the victim
 /// sends its whole version vector.
-pub async fn requested(stream: &mut Stream, protocol: Protocol) -> io::Result<(String, Vec<u8>)> {
+pub async fn requested(stream: &mut Stream) -> io::Result<(String, Vec<u8>)> {
     loop {
-        let (name, message) = next_request(stream, protocol).await?;
+        let (name, message) = next_request(stream).await?;
         if name != "k" {
             return Ok((name, message));
         }
@@ -76,12 +51,9 @@ pub async fn requested(stream: &mut Stream, protocol: Protocol) -> io::Result<(S
 
 /// Receives the victim's next request, together with its name. Answers each poll before it with a
 /// change, so that the victim pulls again.
-pub async fn next_request(
-    stream: &mut Stream,
-    protocol: Protocol,
-) -> io::Result<(String, Vec<u8>)> {
+pub async fn next_request(stream: &mut Stream) -> io::Result<(String, Vec<u8>)> {
     loop {
-        let message = receive(stream, protocol).await?;
+        let message = receive(stream).await?;
         if message == encode(&POLL) {
             stream.write_all(&frame(0, &encode(&[SPACE]))).await?;
             stream.flush().await?;
@@ -96,7 +68,7 @@ pub async fn next_request(
 }
 
 /// Receives a message.
-pub async fn receive(stream: &mut Stream, protocol: Protocol) -> io::Result<Vec<u8>> {
+pub async fn receive(stream: &mut Stream) -> io::Result<Vec<u8>> {
     let mut message = Vec::new();
     loop {
         let mut header = [0; 6];
@@ -105,7 +77,7 @@ pub async fn receive(stream: &mut Stream, protocol: Protocol) -> io::Result<Vec<
         let mut body = vec![0; u32::from_le_bytes([a, b, c, d]) as usize];
         stream.read_exact(&mut body).await?;
         if flags & COMPRESSED > 0 {
-            body = protocol.decompress(&body[4..]);
+            body = zstd::bulk::decompress(&body[4..], FRAME_MAX).unwrap();
         }
         message.extend(body);
         if flags & CONTINUES == 0 {
@@ -125,8 +97,8 @@ pub fn frame(flags: u8, body: &[u8]) -> Vec<u8> {
 }
 
 /// A compressed frame that claims the given decompressed size.
-pub fn compressed(protocol: Protocol, flags: u8, length: u32, body: &[u8]) -> Vec<u8> {
-    frame_of_block(flags, length, &protocol.compress(body))
+pub fn compressed(flags: u8, length: u32, body: &[u8]) -> Vec<u8> {
+    frame_of_block(flags, length, &zstd::bulk::compress(body, 1).unwrap())
 }
 
 fn frame_of_block(flags: u8, length: u32, block: &[u8]) -> Vec<u8> {
@@ -177,14 +149,11 @@ pub fn is_named(message: &[u8], name: &str) -> bool {
 
 /// The node info that a member sends to make the victim pull from it: its name, its spaces, whether
 /// it wants all other spaces, and its peers.
-pub fn hello(protocol: Protocol) -> Vec<u8> {
-    hello_with(protocol, &[SPACE])
+pub fn hello() -> Vec<u8> {
+    hello_with(&[SPACE])
 }
 
-pub fn hello_with(protocol: Protocol, spaces: &[&str]) -> Vec<u8> {
-    if protocol.0 < 9 {
-        return frame(0, &encode(&named("h", ("hostile", spaces, true, [0; 0]))));
-    }
+pub fn hello_with(spaces: &[&str]) -> Vec<u8> {
     let hello = frame(0, &encode(&named("g", ("hostile", true, [0; 0]))));
     [hello, offer(spaces, USED, true)].concat()
 }

@@ -490,8 +490,8 @@ impl Dialer {
 /// The peers that count towards this node's degree: unpruned links, and dials in progress.
 fn overlay_neighbors(cluster: &Cluster) -> Vec<Neighbor> {
     let counts = |peer: &Peer| match peer.link() {
-        // Versions without control messages connect to every node, and cannot be pruned.
-        Some(link) => link.control.is_some() && link.pruned.is_none(),
+        // A link without a stream carries nothing, and cannot be pruned.
+        Some(link) => link.has_stream && link.pruned.is_none(),
         None => peer.redial.is_dialing(),
     };
     cluster

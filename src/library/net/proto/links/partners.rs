@@ -30,8 +30,8 @@ const RING_ENTRIES_MAX: usize = 1 << 18;
 /// This node's view of another group.
 #[derive(Clone, Copy, Default)]
 pub struct Group<'a> {
-    /// `None` if the group's nodes have too many spaces to announce, or run a version that does not
-    /// announce them.
+    /// `None` if the group's nodes have too many spaces to announce, or their announcements have
+    /// yet to arrive.
     pub spaces: Option<&'a SpaceSet>,
     pub nodes: usize,
     /// Whether any of the nodes seems to be up.

@@ -14,7 +14,6 @@ use super::address::{is_local, of_peer, peer_of, port, remember};
 use super::overlay::NodeKey;
 use crate::net::proto::backoff::Redial;
 use crate::net::proto::ids::ConnectionId;
-use crate::net::proto::input::ControlLevel;
 use crate::net::proto::saved::SavedPeer;
 use crate::net::proto::time::Now;
 use crate::net::proto::wire::Hello;
@@ -67,6 +66,7 @@ pub struct Peer {
     /// How many of this node's writes since its start the peer is known to have.
     pub confirmed_writes: u64,
     pub gossip: GossipUse,
+    /// Whether the peer has refused the sync protocol, and has not accepted it since.
     pub needs_upgrade: bool,
 
     // Reset when the last connection ends.
@@ -101,8 +101,8 @@ pub struct Link {
     pub opened: Instant,
     /// The addresses on which the peer itself listens.
     listeners: Vec<Multiaddr>,
-    /// The control messages that the peer's protocol version has, if any.
-    pub control: Option<ControlLevel>,
+    /// Whether this node has opened its sync stream. It never does if the peer needs an upgrade.
+    pub has_stream: bool,
     /// When either node asked to close the link because it has enough others.
     pub pruned: Option<Instant>,
     /// The announcements that the peer's placement summary lists and this node has yet to receive.
@@ -153,35 +153,29 @@ impl Peer {
         self.link.as_mut()
     }
 
+    /// Records that the peer has accepted this node's sync stream.
+    pub fn on_stream_opened(&mut self) {
+        self.needs_upgrade = false;
+        if let Some(link) = &mut self.link {
+            link.has_stream = true;
+        }
+    }
+
     /// Whether control messages can be sent to the peer.
     pub fn accepts_control(&self) -> bool {
-        self.link().is_some_and(|link| link.control.is_some())
-    }
-
-    /// Whether the peer takes part in the placement and handoff protocols.
-    pub fn accepts_placement(&self) -> bool {
-        self.link()
-            .is_some_and(|link| link.control >= Some(ControlLevel::Placement))
-    }
-
-    /// Whether the peer's offer shows which gossip it receives, however many spaces it has. An
-    /// earlier version with too many for its topics subscribes to those that have changed last.
-    pub fn has_known_topics(&self) -> bool {
-        self.link()
-            .is_some_and(|link| link.control >= Some(ControlLevel::Subscriptions))
+        self.link().is_some_and(|link| link.has_stream)
     }
 
     /// Whether the peer is about to send announcements that this node does not have.
     pub fn is_sending_directory(&self, now: Now) -> bool {
-        self.link().is_some_and(|link| match link.control {
-            Some(ControlLevel::Overlay) => false,
-            Some(_) => {
-                let awaited = link.awaited_announcements.as_ref();
-                awaited.is_none_or(|nodes| !nodes.is_empty())
-            }
-            // The stream is still opening, or the peer runs a version without control messages.
-            None => self.pulls == 0 && now.since(link.opened) < SETTLE,
-        })
+        let Some(link) = self.link() else {
+            return false;
+        };
+        if !link.has_stream {
+            return now.since(link.opened) < SETTLE;
+        }
+        let awaited = link.awaited_announcements.as_ref();
+        awaited.is_none_or(|nodes| !nodes.is_empty())
     }
 
     /// The address of a connection, if the peer is linked.
@@ -315,7 +309,7 @@ impl Peer {
         let link = self.link.get_or_insert(Link {
             opened: now.instant,
             listeners: Vec::new(),
-            control: None,
+            has_stream: false,
             pruned: None,
             awaited_announcements: None,
             withheld_announcements: BTreeSet::new(),

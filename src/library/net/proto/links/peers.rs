@@ -85,9 +85,7 @@ impl Peers {
     /// Sends a control message, and returns whether the peer can receive one. Delivery is not
     /// guaranteed: senders repeat their messages.
     pub fn send(&self, to: PeerId, message: ControlMessage, cx: &mut Context) -> bool {
-        let can_receive = self.get(&to).is_some_and(|peer| {
-            peer.accepts_placement() || (peer.accepts_control() && !message.needs_placement())
-        });
+        let can_receive = self.get(&to).is_some_and(Peer::accepts_control);
         if can_receive {
             cx.network(Action::Send(to, message));
         }

@@ -24,19 +24,17 @@ impl ClusterKey {
     }
 
     /// The gossip topic of a space, which does not reveal its name.
-    ///
-    /// Each disk format has its own topics, because older versions cannot read newer events.
-    pub fn topic(&self, space: &SpaceName, format: u32) -> String {
-        self.topic_named(space.as_str(), format)
+    pub fn topic(&self, space: &SpaceName, set: TopicSet) -> String {
+        self.topic_named(space.as_str(), set)
     }
 
     /// The gossip topic that carries all spaces. It has the empty name, which no space can have.
-    pub fn shared_topic(&self, format: u32) -> String {
-        self.topic_named("", format)
+    pub fn shared_topic(&self, set: TopicSet) -> String {
+        self.topic_named("", set)
     }
 
-    fn topic_named(&self, name: &str, format: u32) -> String {
-        let key = blake3::derive_key(&format!("consilience {} topics", format.max(1)), &self.0);
+    fn topic_named(&self, name: &str, set: TopicSet) -> String {
+        let key = blake3::derive_key(&format!("consilience {} topics", set.0), &self.0);
         blake3::keyed_hash(&key, name.as_bytes()).to_hex()[..32].to_owned()
     }
 
@@ -51,6 +49,20 @@ impl fmt::Debug for ClusterKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("(secret)")
     }
+}
+
+/// One of the parallel sets of gossip topics, each of which has a topic for every space.
+///
+/// The protocol lets an author publish on any one set, so every node subscribes to all of them. The
+/// numbers are part of the protocol, and do not follow the disk format.
+#[derive(Clone, Copy, Debug)]
+pub struct TopicSet(u8);
+
+impl TopicSet {
+    /// The sets to which a node subscribes.
+    pub const ALL: [Self; 3] = [Self(1), Self(2), Self(3)];
+    /// The set on which this node publishes.
+    pub const PUBLISHED: Self = Self(3);
 }
 
 /// The cluster keys that new connections use.
@@ -69,7 +81,7 @@ mod tests {
     #[test]
     fn topics_depend_on_the_cluster() {
         let space = SpaceName::new("default").unwrap();
-        let topic = |key: u8| ClusterKey([key; 32]).topic(&space, 1);
+        let topic = |key: u8| ClusterKey([key; 32]).topic(&space, TopicSet::PUBLISHED);
         assert_eq!(topic(1), topic(1));
         assert_ne!(topic(1), topic(2));
     }

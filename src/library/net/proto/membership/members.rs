@@ -71,8 +71,8 @@ impl MemberListState {
 
     /// Restores the saved decisions.
     ///
-    /// A decision becomes pending if `list` may not contain it: an older version made it, or the
-    /// cluster key or the store has been replaced.
+    /// A decision becomes pending if `list` may not contain it: it was saved without
+    /// `listed_in`, or the cluster key or the store has been replaced.
     pub fn restore(list: SpaceName, is_stored: bool, saved: &[SavedPeer]) -> Self {
         let mut membership = Self::new(list, Decisions::new());
         for peer in saved {

@@ -20,7 +20,7 @@ use crate::writer::{Error, Result};
 
 /// The prefix of an ordinary ticket.
 const PREFIX: &str = "consilience1";
-/// The prefix of a [`SharedTicket`]. Versions that do not know it refuse the ticket.
+/// The prefix of a [`SharedTicket`].
 const SHARED_PREFIX: &str = "consilience2";
 /// The prefix of an ordinary ticket that also names a remote.
 const REMOTE_PREFIX: &str = "consilience3";

@@ -23,7 +23,6 @@ use super::directory::{ANNOUNCEMENTS_MAX, LIFETIME_MS};
 use super::selection::SpaceSelection;
 use crate::net::proto::cluster::Cluster;
 use crate::net::proto::context::Context;
-use crate::net::proto::input::ControlLevel;
 use crate::net::proto::links::overlay::NodeKey;
 use crate::net::proto::links::peer::Peer;
 use crate::net::proto::wire::{Announcement, ControlMessage, SpaceSet, node_key};
@@ -60,15 +59,15 @@ impl Placement {
 
         for (peer, mut outbox) in mem::take(&mut self.outboxes) {
             let link = cluster.peers.get(&peer).and_then(Peer::link);
-            match link.map(|link| link.control) {
-                Some(Some(level)) if level >= ControlLevel::Placement => {}
+            match link.map(|link| link.has_stream) {
+                Some(true) => {}
                 // The neighbor's summary can arrive before this node's own stream is open.
-                Some(None) => {
+                Some(false) => {
                     self.outboxes.insert(peer, outbox);
                     continue;
                 }
                 // A new link begins with an exchange of summaries, which makes up for this.
-                _ => continue,
+                None => continue,
             }
 
             if mem::take(&mut outbox.needs_summary) {
@@ -262,7 +261,7 @@ impl Placement {
             spaces: selection.keys().truncated(),
         }));
         self.last_announced = Some(cx.now.instant);
-        for peer in cluster.peers.select(Peer::accepts_placement) {
+        for peer in cluster.peers.select(Peer::accepts_control) {
             let outbox = self.outboxes.entry(peer).or_default();
             outbox.nodes.insert(cluster.own_key());
         }
@@ -271,7 +270,7 @@ impl Placement {
     /// Queues a new announcement, which `source` has sent, for the other neighbors.
     fn forward(&mut self, author: PeerId, source: PeerId, cluster: &mut Cluster) {
         let node = node_key(&author);
-        for id in cluster.peers.select(Peer::accepts_placement) {
+        for id in cluster.peers.select(Peer::accepts_control) {
             let Some(peer) = cluster.peers.get_mut(&id).filter(|_| id != source) else {
                 continue;
             };
@@ -361,7 +360,7 @@ mod tests {
         let address = "/ip4/10.0.0.1/tcp/1".parse().unwrap();
         peer.add_connection(ConnectionId(1), address, true, now.instant);
         peer.accept(ConnectionId(1), &[], now);
-        peer.link_mut().unwrap().control = Some(ControlLevel::Placement);
+        peer.on_stream_opened();
         peer.set_hello(hello(&[author]));
         Cluster::new(own, peers, now)
     }

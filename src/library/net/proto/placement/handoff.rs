@@ -258,7 +258,6 @@ impl Asking {
                 continue;
             };
             let reason = match self.refusals.get(&id) {
-                None if peer.accepts_control() && !peer.accepts_placement() => "needs an upgrade",
                 None | Some(ReplicaCheck::Confirmed) => "has not answered",
                 Some(ReplicaCheck::Behind) => "does not have all changes yet",
                 Some(ReplicaCheck::Dropping) => "is dropping it too",

@@ -31,8 +31,9 @@ pub fn list(node: &Node, now: Now) -> Vec<SpacePlacement> {
 pub fn changes(node: &Node, cursor: Option<PlacementCursor>, now: Now) -> PlacementChanges {
     let (journal, epoch) = node.spaces.placement_changes();
     let state_of = |other: KnownNode<'_>| {
+        let has_list = node.spaces.session(&other.id).is_some();
         // The journal has the changes to a neighbor's list, which makes its announcement moot.
-        let announced = (!node.spaces.lists_all_spaces(&other.id)).then(|| {
+        let announced = (!has_list).then(|| {
             let version = other.announcement.map(|announcement| announcement.version);
             let is_in_own_group = other.group() == Some(node.cluster.own.spaces);
             (other.group(), version, is_in_own_group)
@@ -41,7 +42,7 @@ pub fn changes(node: &Node, cursor: Option<PlacementCursor>, now: Now) -> Placem
             other.key,
             announced,
             is_up(&other, &node.cluster, now),
-            node.spaces.session(&other.id).is_some(),
+            has_list,
         )
     };
     let others: Vec<_> = members(&node.cluster, now).map(state_of).collect();
@@ -114,10 +115,6 @@ pub fn stranded(node: &Node) -> BTreeMap<SpaceName, Option<String>> {
     for id in cluster.peers.select(Peer::is_linked) {
         let neighbor = cluster.node(id);
         let limit = spaces.limit_problem(&neighbor);
-        if limit.is_none() && spaces.is_rotating(&id) {
-            // The spaces are waiting for their turn.
-            continue;
-        }
         for space in spaces.absent(&neighbor) {
             let space = spaces.stored().owner_of(space).unwrap_or(space);
             if !space.is_local() {

@@ -9,8 +9,8 @@
 //! A node can pass on only the spaces that it replicates. So a node that receives a request from a
 //! neighbor with a different set of spaces relays it only to nodes that have the same set as
 //! itself. That reaches all groups to which the initiator has a link. If other groups share a space
-//! too, a second round follows that space from replica to replica. Earlier versions follow only so
-//! many spaces in one round, so further spaces get further rounds.
+//! too, a second round follows that space from replica to replica. A node remembers only so
+//! many spaces of one round, so further spaces get further rounds.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -535,9 +535,7 @@ impl Barrier {
                         && direct_state(id, peer, cluster, spaces, now) == PeerState::Connecting)
             }
             Scope::Peer { peer: target, .. } => *id == target && peer.is_linked(),
-            Scope::Relay { parent, .. } if *id == parent => {
-                spaces.has_unseen_spaces(&cluster.node(parent))
-            }
+            Scope::Relay { parent, .. } if *id == parent => spaces.has_unseen_spaces(&parent),
             Scope::Relay { .. } => {
                 let is_excluded =
                     matches!(self.reach, Reach::OwnGroup) && has_other_spaces(id, cluster);
@@ -567,7 +565,6 @@ impl Barrier {
     ) -> impl Iterator<Item = &'a SpaceName> {
         let common = spaces.session(id).into_iter().flat_map(Session::spaces);
         common
-            .chain(spaces.delivered(id))
             .chain(spaces.absent(&cluster.node(*id)))
             .filter(|space| self.covers(space, spaces))
     }
@@ -611,7 +608,7 @@ impl Barrier {
         let id = self.round.id;
 
         let request = match self.reach {
-            Reach::Spaces { wave, .. } if cluster.node(to).peer.accepts_placement() => {
+            Reach::Spaces { wave, .. } => {
                 let covered = self.covered_spaces(&to, cluster, spaces);
                 ControlMessage::SpaceBarrierRequest {
                     id,
@@ -620,10 +617,10 @@ impl Barrier {
                     spaces: covered.map(|space| spaces.key(space)).collect(),
                 }
             }
-            _ => ControlMessage::BarrierRequest {
+            Reach::Neighbors | Reach::OwnGroup => ControlMessage::BarrierRequest {
                 id,
                 timeout_ms,
-                same_spaces_only: !matches!(self.reach, Reach::Neighbors)
+                same_spaces_only: matches!(self.reach, Reach::OwnGroup)
                     || has_other_spaces(&to, cluster),
             },
         };

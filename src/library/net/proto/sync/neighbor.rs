@@ -7,9 +7,8 @@ use consilience_crdt::model::SpaceName;
 use libp2p::PeerId;
 
 use super::offer::{ReceivedOffer, SpaceList, availability_in, set_availability};
-use super::spaces::compat::hello::Earlier;
 use super::topics::Subscription;
-use crate::net::proto::cluster::{KnownNode, Wants};
+use crate::net::proto::cluster::KnownNode;
 use crate::net::proto::context::{Context, Safeguard};
 use crate::net::proto::output::Action;
 use crate::net::proto::wire::{Availability, SpaceKey};
@@ -29,8 +28,6 @@ pub struct Neighbor {
     only_there: BTreeSet<SpaceName>,
     /// The gossip that the neighbor receives.
     pub subscription: Subscription,
-    /// `None` unless the neighbor's version needs all spaces in one hello.
-    pub earlier: Option<Earlier>,
 }
 
 /// How this node stands to a space.
@@ -41,8 +38,7 @@ pub struct Own {
     pub key: Option<SpaceKey>,
 }
 
-/// How the lists of two nodes compare for one space. Both lists can have a space that is not
-/// common, because it awaits its turn.
+/// How the lists of two nodes compare for one space.
 pub struct Standing {
     pub is_common: bool,
     pub is_only_here: bool,
@@ -88,7 +84,7 @@ impl Neighbor {
         Vec::from_iter(spaces)
     }
 
-    /// Compares one space. Returns whether both nodes offer it to each other, and so sync it.
+    /// Compares one space. Returns whether both nodes offer it, and so sync it.
     pub fn compare(&mut self, space: &SpaceName, own: Own) -> bool {
         let standing = self.classify(space, own);
         match own.key {
@@ -104,17 +100,13 @@ impl Neighbor {
     }
 
     pub fn classify(&self, space: &SpaceName, own: Own) -> Standing {
-        let (is_listed, is_delivered) = match &self.earlier {
-            Some(earlier) => (earlier.lists(space), earlier.is_delivered(space)),
-            None => (true, false),
-        };
         let theirs = availability_in(&self.offered, space);
-        let is_common = is_listed && ![own.availability, theirs].contains(&Availability::Withdrawn);
+        let is_common = ![own.availability, theirs].contains(&Availability::Withdrawn);
 
         let is_unmatched = !is_common && own.key.is_some();
         Standing {
             is_common,
-            is_only_here: is_unmatched && own.availability == Availability::Used && !is_delivered,
+            is_only_here: is_unmatched && own.availability == Availability::Used,
             is_only_there: is_unmatched && theirs == Availability::Used,
         }
     }
@@ -134,18 +126,9 @@ impl Neighbor {
     ) -> impl Iterator<Item = &'a SpaceName> + use<'a> {
         let wants = node.wants();
         let here = self.only_here.iter();
-        here.filter(move |(space, key)| wants.contains(**key) || self.awaits_turn(space, wants))
+        here.filter(move |(_, key)| wants.contains(**key))
             .map(|(space, _)| space)
             .chain(&self.only_there)
-    }
-
-    /// Whether an earlier version may want a space that it has yet to be told about.
-    fn awaits_turn(&self, space: &SpaceName, wants: Wants<'_>) -> bool {
-        let Some(earlier) = self.earlier.as_ref().filter(|each| each.is_rotating()) else {
-            return false;
-        };
-        self.offered.contains_key(space)
-            || matches!(wants, Wants::Unknown) && !earlier.was_presented(space)
     }
 }
 

@@ -4,19 +4,12 @@
 //! [`OfferSender`], which sends the current state of the spaces that have changed since its last
 //! message, so nothing queues. Each inbound stream has an [`OfferReceiver`]. A stream is ordered
 //! and loses nothing, and a new one starts over.
-//!
-//! Before version 9 of the protocol, every hello has the whole list. Both ends convert that here.
-//! If the list is too long for such a hello, `spaces/compat.rs` chooses a part.
 
 use std::collections::BTreeMap;
 
 use consilience_crdt::model::SpaceName;
-use libp2p::PeerId;
 
-use crate::net::proto::wire::{
-    Availability, EarlierHello, HELLO_SPACES_MAX, Hello, HelloLimit, OFFER_PAGE, OFFERED_MAX,
-    Offer, StreamMessage,
-};
+use crate::net::proto::wire::{Availability, Hello, OFFER_PAGE, OFFERED_MAX, Offer, StreamMessage};
 use crate::writer::Journal;
 
 /// The spaces that a node offers. None of them is [withdrawn](Availability::Withdrawn).
@@ -42,8 +35,6 @@ pub enum OfferUpdate {
     Hello(Hello),
     /// Changes the availability of these spaces.
     Spaces(Vec<(SpaceName, Availability)>),
-    /// Sets the spaces to list for a peer whose hellos have no room for all. `None` ends that.
-    Turn(PeerId, Option<SpaceList>),
 }
 
 /// This node's hello and list of spaces, as its neighbors receive them.
@@ -52,7 +43,6 @@ pub struct Offered {
     hello: Hello,
     spaces: SpaceList,
     journal: Journal,
-    turns: BTreeMap<PeerId, SpaceList>,
     /// The number of updates.
     revision: u64,
 }
@@ -69,8 +59,6 @@ impl Offered {
                     self.journal.record(&space);
                 }
             }
-            OfferUpdate::Turn(peer, Some(spaces)) => drop(self.turns.insert(peer, spaces)),
-            OfferUpdate::Turn(peer, None) => drop(self.turns.remove(&peer)),
         }
     }
 
@@ -78,27 +66,15 @@ impl Offered {
     pub fn spaces(&self) -> &SpaceList {
         &self.spaces
     }
-
-    /// The spaces that `peer` is told about, if its hellos have this limit. `None` while they have
-    /// yet to be chosen.
-    pub fn listed_for(&self, peer: &PeerId, limit: Option<HelloLimit>) -> Option<&SpaceList> {
-        match limit {
-            Some(limit) if self.spaces.len() > limit.spaces => self.turns.get(peer),
-            _ => Some(&self.spaces),
-        }
-    }
 }
 
 /// The part of [`Offered`] that one stream has carried.
 pub struct OfferSender {
-    peer: PeerId,
-    /// `None` if the peer's version has [`Offer`]s.
-    limit: Option<HelloLimit>,
     /// The most changes in one message.
     page_size: usize,
     /// The [`Offered::revision`] that has been sent in full.
     revision: Option<u64>,
-    last_hello: Option<StreamMessage>,
+    last_hello: Option<Hello>,
     /// The end of the journal when the first page was sent.
     started_at: Option<u64>,
     /// The first change in the journal that has not been sent.
@@ -106,11 +82,9 @@ pub struct OfferSender {
 }
 
 impl OfferSender {
-    /// Creates the sender of a new stream to `peer`.
-    pub fn new(peer: PeerId, limit: Option<HelloLimit>, page_size: usize) -> Self {
+    /// Creates the sender of a new stream.
+    pub fn new(page_size: usize) -> Self {
         Self {
-            peer,
-            limit,
             page_size,
             revision: None,
             last_hello: None,
@@ -125,9 +99,9 @@ impl OfferSender {
         if self.revision == Some(offered.revision) {
             return None;
         }
-        let hello = self.hello(offered)?;
-        if self.last_hello.as_ref() != Some(&hello) {
-            return Some(self.last_hello.insert(hello).clone());
+        if self.last_hello.as_ref() != Some(&offered.hello) {
+            self.last_hello = Some(offered.hello.clone());
+            return Some(StreamMessage::Hello(offered.hello.clone()));
         }
 
         let page = self.next_page(offered);
@@ -137,28 +111,7 @@ impl OfferSender {
         page.map(StreamMessage::Offer)
     }
 
-    fn hello(&self, offered: &Offered) -> Option<StreamMessage> {
-        let hello = offered.hello.clone();
-        let Some(limit) = self.limit else {
-            return Some(StreamMessage::Hello(hello));
-        };
-
-        let spaces = offered.listed_for(&self.peer, self.limit)?;
-        let mut unused = spaces.clone();
-        unused.retain(|_, availability| limit.has_unused && *availability == Availability::Unused);
-        Some(StreamMessage::EarlierHello(EarlierHello {
-            name: hello.name,
-            spaces: spaces.keys().cloned().collect(),
-            all_spaces: hello.all_spaces,
-            peers: hello.peers,
-            unused: unused.into_keys().collect(),
-        }))
-    }
-
     fn next_page(&mut self, offered: &Offered) -> Option<Offer> {
-        if self.limit.is_some() {
-            return None;
-        }
         let is_first = self.started_at.is_none();
         let started_at = *self.started_at.get_or_insert(offered.journal.end());
 
@@ -200,8 +153,6 @@ pub struct OfferReceiver {
     is_first: bool,
 }
 
-const TOO_MANY: &str = "it has too many spaces";
-
 impl OfferReceiver {
     /// Creates the receiver of the stream with this number.
     pub fn new(stream: u64) -> Self {
@@ -222,14 +173,10 @@ impl OfferReceiver {
         if offer.changes.len() > OFFER_PAGE {
             return Err("it has sent too many spaces in one message");
         }
-        self.apply(offer)
-    }
-
-    fn apply(&mut self, offer: Offer) -> Result<ReceivedOffer, &'static str> {
         for (space, availability) in &offer.changes {
             set_availability(&mut self.spaces, space, *availability);
             if self.spaces.len() > OFFERED_MAX {
-                return Err(TOO_MANY);
+                return Err("it has too many spaces");
             }
         }
         Ok(ReceivedOffer {
@@ -238,45 +185,11 @@ impl OfferReceiver {
             offer,
         })
     }
-
-    /// Like [`Self::receive`], for a hello with the whole list.
-    pub fn receive_earlier(
-        &mut self,
-        hello: EarlierHello,
-    ) -> Result<(Hello, ReceivedOffer), &'static str> {
-        if hello.spaces.len().max(hello.unused.len()) > HELLO_SPACES_MAX {
-            return Err(TOO_MANY);
-        }
-        let withdrawn = |space: &SpaceName| (space.clone(), Availability::Withdrawn);
-        let mut changes: BTreeMap<_, _> = self.spaces.keys().map(withdrawn).collect();
-        for space in hello.spaces {
-            let availability = if hello.unused.contains(&space) {
-                Availability::Unused
-            } else {
-                Availability::Used
-            };
-            changes.insert(space, availability);
-        }
-        changes.retain(|space, new| availability_in(&self.spaces, space) != *new);
-
-        let offer = self.apply(Offer {
-            changes: changes.into_iter().collect(),
-            is_complete: true,
-        })?;
-        let hello = Hello {
-            name: hello.name,
-            all_spaces: hello.all_spaces,
-            peers: hello.peers,
-        };
-        Ok((hello, offer))
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::iter;
-
-    use consilience_crdt::model::codec::encode;
 
     use super::*;
 
@@ -303,21 +216,13 @@ mod tests {
         let mut offered = Offered::default();
         change(&mut offered, "a b c d", Availability::Used);
         change(&mut offered, "b", Availability::Withdrawn);
-        let mut sender = OfferSender::new(PeerId::random(), None, 2);
+        let mut sender = OfferSender::new(2);
         assert_eq!(pages(&mut sender, &offered), ["ac+", "d"]);
         assert_eq!(pages(&mut sender, &offered), [] as [String; 0]);
 
         change(&mut offered, "e", Availability::Unused);
         change(&mut offered, "a e", Availability::Withdrawn);
         assert_eq!(pages(&mut sender, &offered), ["ae"]);
-    }
-
-    #[test]
-    fn version_5_gets_a_hello_with_its_four_fields() {
-        let mut offered = Offered::default();
-        change(&mut offered, "x", Availability::Unused);
-        let hello = OfferSender::new(PeerId::random(), HelloLimit::of(5), 1).next(&offered);
-        assert_eq!(encode(&hello), b"\x81\xa1h\x94\xa0\x91\xa1x\xc2\x90");
     }
 
     #[test]

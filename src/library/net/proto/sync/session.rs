@@ -79,14 +79,6 @@ impl Session {
         self.settled.contains_key(space) || self.pending.all().contains_key(space)
     }
 
-    /// Whether a pull by either node has found both replicas equal since the last local commit.
-    pub fn is_equal(&self, space: &SpaceName) -> bool {
-        match self.pending.all().get(space) {
-            Some(pending) => pending.progress.is_equal(),
-            None => self.settled.contains_key(space),
-        }
-    }
-
     pub fn is_empty(&self) -> bool {
         self.settled.is_empty() && self.pending.all().is_empty()
     }

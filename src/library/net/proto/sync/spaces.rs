@@ -9,7 +9,6 @@
 
 #[cfg(feature = "internals")]
 mod checks;
-pub(super) mod compat;
 mod matching;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +25,7 @@ use super::progress::Comparison;
 use super::schedule::Schedule;
 use super::session::{CHANGE_DELAY, CHECK_INTERVAL, Session, Urgency};
 use super::stored::Stored;
-use super::topics::{SUBSCRIBED_MAX, Subscription};
+use super::topics::Subscription;
 use crate::net::proto::backoff::jitter;
 use crate::net::proto::cluster::{Cluster, KnownNode};
 use crate::net::proto::context::{Context, Safeguard};
@@ -172,8 +171,6 @@ impl Spaces {
     pub fn set_stored(&mut self, changes: StoredSpaces, now: Instant) -> bool {
         let mut affected = Vec::new();
         for (space, state) in changes {
-            // A barrier can start before the commit itself is reported.
-            self.on_changed(&space, now);
             affected.extend(self.stored.set(space, state));
         }
         for space in &affected {
@@ -266,7 +263,6 @@ impl Spaces {
         if !changes.is_empty() {
             cx.network(Action::Offer(OfferUpdate::Spaces(changes.clone())));
         }
-        self.rotate_after(&changes, cluster, cx);
 
         self.create_missing(cx);
         self.start_pulls(cluster, cx);
@@ -287,10 +283,7 @@ impl Spaces {
     }
 
     /// Stops syncing with a peer. Returns how many events were missing on either side.
-    pub fn on_disconnected(&mut self, peer: &PeerId, cx: &mut Context) -> u64 {
-        if self.is_rotating(peer) {
-            cx.network(Action::Offer(OfferUpdate::Turn(*peer, None)));
-        }
+    pub fn on_disconnected(&mut self, peer: &PeerId) -> u64 {
         let neighbor = self.neighbors.remove(peer).unwrap_or_default();
         for space in neighbor.only_there() {
             self.note_change(space);
@@ -325,8 +318,6 @@ impl Spaces {
                 return Urgency::Within(CHANGE_DELAY);
             };
             let their_topic = neighbor.subscription.topic(space);
-            let is_known = peer.has_known_topics() || neighbor.offered.len() <= SUBSCRIBED_MAX;
-            let their_topic = their_topic.filter(|_| is_known);
 
             if own_topic.is_none() || their_topic.is_none() && local_events > 0 {
                 Urgency::Within(UNSUBSCRIBED_DELAY)
@@ -340,7 +331,6 @@ impl Spaces {
         };
         self.schedule
             .on_committed(space, local_events, urgency, now);
-        self.on_changed(space, now);
     }
 
     /// Makes a pull due at `latest` or earlier.
@@ -413,7 +403,6 @@ impl Spaces {
 
     pub fn on_pulled(&mut self, pulled: &Pulled, cluster: &mut Cluster, cx: &mut Context) {
         let peer = pulled.peer;
-        self.reconsider_turns(cx.now.instant);
         let preempted = self.schedule.on_pulled(pulled, cx.now.instant, cx.jitter());
         abort_pulls(preempted, cx);
 
@@ -423,13 +412,12 @@ impl Spaces {
         state.comparing += pulled.comparing;
         for (space, result) in &pulled.results {
             match result {
-                PullResult::Ended(Outcome::UpToDate { .. } | Outcome::Quarantined) => {
-                    state.needs_upgrade = false;
-                }
                 PullResult::Ended(Outcome::Merging { was_damaged: true }) => {
                     tracing::error!(%space, %peer, "equal versions, but different patterns: repairing");
                 }
-                PullResult::Ended(Outcome::Merging { .. }) => {}
+                PullResult::Ended(
+                    Outcome::UpToDate { .. } | Outcome::Quarantined | Outcome::Merging { .. },
+                ) => {}
                 _ => continue,
             }
             state.pulls += 1;

@@ -58,26 +58,9 @@ impl Stored {
         self.states.keys()
     }
 
-    /// All names, each with the application space that it belongs to, or else with itself. An
-    /// application space comes directly after its tombstones.
-    pub fn pairs(&self) -> impl Iterator<Item = (&SpaceName, &SpaceName)> {
-        let owned = self.owners.iter();
-        let owned = owned.flat_map(|(tombstones, owner)| [(tombstones, owner), (owner, owner)]);
-        let others = self.names();
-        let others = others.filter(|space| space.is_local() && !self.owners.contains_key(*space));
-        owned
-            .filter(|(space, _)| self.contains(space))
-            .chain(others.map(|space| (space, space)))
-    }
-
     /// The stored application space to which a tombstone space belongs.
     pub fn owner_of(&self, tombstones: &SpaceName) -> Option<&SpaceName> {
         self.owners.get(tombstones)
-    }
-
-    /// Whether `space` is an application space with patterns.
-    pub fn has_patterns(&self, space: &SpaceName) -> bool {
-        !space.is_local() && self.states.get(space) == Some(&SpaceState::Filled)
     }
 
     /// Whether `space` is an application space without events or tombstones, or the tombstone space

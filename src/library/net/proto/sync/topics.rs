@@ -9,8 +9,8 @@
 //! An author publishes on both kinds of topic. Neighbors know what a node receives from its offer,
 //! and from whether it has subscribed to the shared topic.
 //!
-//! A node keeps its topics during a long pull, because earlier versions disconnect a neighbor that
-//! has none.
+//! A node keeps its topics during a long pull, because its neighbors disconnect a node that has
+//! none.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Included, Unbounded};

@@ -1,41 +1,46 @@
 //! Polls and batches, as they appear on the wire.
 
 use consilience_crdt::model::{Actor, Content, Digest, Event, Hash4, Text, Versions};
-use consilience_crdt::replica::{Client, Next, Protocol, Response, VersionRow};
+use consilience_crdt::replica::{Client, Next, Response, VersionRow};
 use libp2p::Stream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::*;
-use crate::net::proto::wire::{BATCH_SPACES_MAX, EARLIER_OFFERED_MAX};
+use crate::net::proto::wire::{Availability, BATCH_SPACES_MAX, Offer};
 use crate::net::transport::batch::BATCH_TIME;
 use crate::net::transport::channel::{ROWS_MAX, receive_frame};
-use crate::net::transport::sync::Version;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// One end of a sync stream.
-struct Wire(Stream, Version);
+struct Wire(Stream);
 
 impl Wire {
     async fn send(&mut self, message: impl Serialize) {
-        let frames = codec::frames_with(&message, self.1.compression());
+        let frames = codec::frames_with(&message, COMPRESSION);
         self.0.write_all(&frames.concat()).await.unwrap();
         self.0.flush().await.unwrap();
     }
 
     async fn receive<T: Serialize + DeserializeOwned>(&mut self) -> T {
         let frame = receive_frame(&mut self.0, LIMIT, LIMIT).await.unwrap();
-        let mut assembler = codec::Assembler::new(self.1.compression());
+        let mut assembler = codec::Assembler::new(COMPRESSION);
         assembler.push(&frame).unwrap().unwrap()
     }
 
     async fn offer(&mut self, spaces: &[SpaceName]) {
-        let hello = EarlierHello {
-            spaces: spaces.to_vec(),
-            ..EarlierHello::default()
+        self.send(StreamMessage::Hello(Hello::default())).await;
+        self.change(spaces, Availability::Used).await;
+    }
+
+    async fn change(&mut self, spaces: &[SpaceName], availability: Availability) {
+        let changes = spaces.iter().map(|space| (space.clone(), availability));
+        let offer = Offer {
+            changes: changes.collect(),
+            is_complete: true,
         };
-        self.send(StreamMessage::EarlierHello(hello)).await;
+        self.send(StreamMessage::Offer(offer)).await;
     }
 
     async fn poll(&mut self) -> Vec<SpaceName> {
@@ -47,20 +52,15 @@ impl Wire {
     async fn next_request(&mut self) -> StreamMessage {
         loop {
             match self.receive().await {
-                StreamMessage::Hello(_)
-                | StreamMessage::EarlierHello(_)
-                | StreamMessage::Offer(_)
-                | StreamMessage::Control(_) => {}
+                StreamMessage::Hello(_) | StreamMessage::Offer(_) | StreamMessage::Control(_) => {}
                 request => return request,
             }
         }
     }
 }
 
-/// Connects as a peer that has only one version of the protocol. Returns the stream on which the
-/// peer asks, and the one on which it answers.
-async fn link(ticket: &Ticket, version: usize) -> (Wire, Wire) {
-    let (protocol, version) = PROTOCOLS[PROTOCOLS.len() - version].clone();
+/// Connects as a peer. Returns the stream on which the peer asks, and the one on which it answers.
+async fn link(ticket: &Ticket) -> (Wire, Wire) {
     let mut swarm = member(ticket, &Keypair::generate_ed25519());
     // The node disconnects a peer without topics.
     let topic = gossipsub::IdentTopic::new("t".repeat(32));
@@ -72,12 +72,12 @@ async fn link(ticket: &Ticket, version: usize) -> (Wire, Wire) {
         .subscribe(&topic)
         .unwrap();
     let mut control = swarm.behaviour().streams.new_control();
-    let mut incoming = control.accept(protocol.clone()).unwrap();
+    let mut incoming = control.accept(PROTOCOL).unwrap();
     tokio::spawn(swarm.for_each(|_| async {}));
 
     let (_, inbound) = timeout(LIMIT, incoming.next()).await.unwrap().unwrap();
-    let outbound = control.open_stream(ticket.peer, protocol).await.unwrap();
-    (Wire(outbound, version), Wire(inbound, version))
+    let outbound = control.open_stream(ticket.peer, PROTOCOL).await.unwrap();
+    (Wire(outbound), Wire(inbound))
 }
 
 fn names(count: usize) -> Vec<SpaceName> {
@@ -128,7 +128,7 @@ fn a_poll_reveals_only_spaces_that_are_replicated_to_the_peer() {
     write(&store, &spaces, "first");
 
     runtime().block_on(async {
-        let (mut wire, _inbound) = link(&ticket, 7).await;
+        let (mut wire, _inbound) = link(&ticket).await;
         wire.offer(&spaces[..3]).await;
         wire.send(pulls(&spaces[..3])).await;
         assert_eq!(wire.receive::<Vec<usize>>().await, [2; 3]);
@@ -142,10 +142,11 @@ fn a_poll_reveals_only_spaces_that_are_replicated_to_the_peer() {
 
         store.cluster().pause_space("paused").unwrap();
         write(&store, &spaces, "second");
-        wire.offer(&spaces[..2]).await;
+        wire.change(&spaces[2..3], Availability::Withdrawn).await;
         assert_eq!(wire.poll().await, spaces[..1]);
 
         // A change that was withheld is not forgotten, and guessing a name does not help.
+        wire.change(&spaces[..1], Availability::Withdrawn).await;
         wire.offer(&spaces[1..]).await;
         assert_eq!(wire.poll().await, spaces[2..3]);
     });
@@ -158,15 +159,13 @@ fn a_poll_reports_a_change_after_a_matching_check() {
     let spaces = names(1);
     write(&store, &spaces, "first");
     let writer = store.local().unwrap().writer.clone();
-    let first = writer.run(&spaces[0], |replica| {
-        Client::new(Protocol::V8).pull(replica)
-    });
+    let first = writer.run(&spaces[0], |replica| Client::default().pull(replica));
     let Next::Send(mut requests) = first.unwrap() else {
         panic!("no request")
     };
 
     runtime().block_on(async {
-        let (mut wire, _inbound) = link(&ticket, 8).await;
+        let (mut wire, _inbound) = link(&ticket).await;
         wire.offer(&spaces).await;
         let check = requests.remove(0);
         assert!(matches!(check, Request::Check { .. }));
@@ -194,7 +193,7 @@ fn pulls_keep_their_turn_and_order_after_a_slow_check() {
     store.space(&spaces[2]).unwrap();
 
     runtime().block_on(async {
-        let (mut outbound, mut wire) = link(&ticket, 8).await;
+        let (mut outbound, mut wire) = link(&ticket).await;
         outbound.offer(&spaces).await;
         let first = wire.next_request().await;
         assert!(
@@ -227,7 +226,7 @@ fn a_peer_that_sends_an_invalid_batch_is_rejected() {
     ] {
         let (store, ticket) = start();
         runtime().block_on(async {
-            let (mut wire, _inbound) = link(&ticket, 7).await;
+            let (mut wire, _inbound) = link(&ticket).await;
             wire.send(batch).await;
             expect_failure(&store, "invalid batch").await;
         });
@@ -246,9 +245,12 @@ fn a_peer_that_answers_a_batch_wrongly_is_rejected() {
         (vec![u32::MAX], vec![events(codec::FRAME_MAX); 4]),
     ] {
         let (store, ticket) = start();
-        write(&store, &names(2), "pattern");
+        // Empty replicas need no check, so the first batch asks for events.
+        for space in names(2) {
+            store.space(space).unwrap();
+        }
         runtime().block_on(async {
-            let (mut outbound, mut wire) = link(&ticket, 7).await;
+            let (mut outbound, mut wire) = link(&ticket).await;
             outbound.offer(&names(2)).await;
             assert!(matches!(wire.next_request().await, StreamMessage::Batch(_)));
             wire.send(counts).await;
@@ -280,8 +282,10 @@ fn a_long_pull_is_applied_in_order_up_to_a_forged_event() {
     let (store, ticket) = start();
     write(&store, &names(1), "own");
     runtime().block_on(async {
-        let (mut outbound, mut wire) = link(&ticket, 7).await;
+        let (mut outbound, mut wire) = link(&ticket).await;
         outbound.offer(&names(1)).await;
+        wire.next_request().await;
+        wire.send(Response::Buckets(vec![0; 8])).await;
         wire.next_request().await;
         for pair in events.chunks(2) {
             let frame = pair.iter().flat_map(codec::encode).collect();
@@ -297,43 +301,6 @@ fn a_long_pull_is_applied_in_order_up_to_a_forged_event() {
             number < 19
         );
     }
-}
-
-#[test]
-#[ignore = "slow"]
-fn an_earlier_version_is_offered_at_most_1024_spaces_and_pulled_space_by_space() {
-    let store = Store::in_memory().unwrap();
-    let spaces = names(EARLIER_OFFERED_MAX);
-    write(&store, &spaces, "pattern");
-    let ticket = connect(&store);
-
-    runtime().block_on(async {
-        let (mut outbound, mut wire) = link(&ticket, 6).await;
-        loop {
-            if let StreamMessage::EarlierHello(hello) = wire.receive().await
-                && hello.spaces.contains(&ticket.key.member_list())
-            {
-                let half = EARLIER_OFFERED_MAX / 2;
-                break assert!((half..=2 * half).contains(&hello.spaces.len()));
-            }
-        }
-
-        let hello = EarlierHello {
-            spaces: names(3),
-            all_spaces: true,
-            ..EarlierHello::default()
-        };
-        outbound.send(StreamMessage::EarlierHello(hello)).await;
-        // The second three pulls stand in for a poll.
-        for _ in 0..6 {
-            assert!(matches!(
-                wire.next_request().await,
-                StreamMessage::Request(..)
-            ));
-            wire.send(Response::Equal).await;
-        }
-        expect_failure(&store, "until the peer is upgraded").await;
-    });
 }
 
 #[test]
@@ -364,7 +331,7 @@ fn too_many_unknown_rows_postpone_a_space_until_this_node_has_caught_up() {
     };
 
     runtime().block_on(async {
-        let (mut wire, _inbound) = link(&ticket, 7).await;
+        let (mut wire, _inbound) = link(&ticket).await;
         for space in &spaces {
             wire.send(pull(space, ROWS)).await;
             let is_busy = wire.receive::<Response>().await == Response::Busy;

@@ -1,7 +1,7 @@
 //! Compares the spaces of this node with those that each neighbor offers, one name at a time.
 //!
 //! A space that only one of them offers is created here, or is reported as being over a limit.
-//! Until then, the neighbor is not in sync. `compat.rs` adds what protocols before version 9 need.
+//! Until then, the neighbor is not in sync.
 
 use std::collections::btree_map::Entry;
 use std::time::Instant;
@@ -40,32 +40,25 @@ impl Spaces {
 
         let peers: Vec<_> = self.neighbors.keys().copied().collect();
         for peer in peers {
-            if own.availability == Availability::Withdrawn {
-                self.mark_undelivered(peer, space);
-            }
             self.compare(peer, space, own, now);
         }
         self.note_change(space);
     }
 
     /// Like [`Self::reconcile`], after a change that concerns only one neighbor.
-    pub(super) fn reconcile_with(&mut self, peer: PeerId, spaces: &[SpaceName], now: Instant) {
+    fn reconcile_with(&mut self, peer: PeerId, spaces: &[SpaceName], now: Instant) {
         for space in spaces {
             self.compare(peer, space, self.own(space), now);
             self.note_change(space);
         }
     }
 
-    pub(super) fn reconcile_all_with(&mut self, peer: PeerId, now: Instant) {
-        let spaces: Vec<_> = self.offered.keys().cloned().collect();
-        self.reconcile_with(peer, &spaces, now);
-    }
-
     /// Returns a neighbor. One that is new offers nothing so far.
-    pub(super) fn neighbor(&mut self, peer: PeerId, now: Instant) -> &mut Neighbor {
+    fn neighbor(&mut self, peer: PeerId, now: Instant) -> &mut Neighbor {
         if let Entry::Vacant(entry) = self.neighbors.entry(peer) {
             entry.insert(Neighbor::default());
-            self.reconcile_all_with(peer, now);
+            let spaces: Vec<_> = self.offered.keys().cloned().collect();
+            self.reconcile_with(peer, &spaces, now);
         }
         self.neighbors.entry(peer).or_default()
     }
@@ -84,12 +77,10 @@ impl Spaces {
     }
 
     fn compare(&mut self, peer: PeerId, space: &SpaceName, own: Own, now: Instant) {
-        self.record_delivery(peer, space);
         if let Some(neighbor) = self.neighbors.get_mut(&peer) {
             let is_common = neighbor.compare(space, own);
             self.schedule.set_common(peer, space, is_common, now);
         }
-        self.reconsider_turns_of(peer, now);
     }
 
     /// Updates whether a space has to be created, and records that its placement may have changed.
@@ -161,28 +152,19 @@ impl Spaces {
         neighbor.map(|each| each.absent(node)).into_iter().flatten()
     }
 
-    /// Whether a neighbor has a replica of `space`. `None` if its list does not show that.
+    /// Whether a neighbor has a replica of `space`. `None` while its list is incomplete.
     pub fn is_replica(&self, peer: &PeerId, space: &SpaceName) -> Option<bool> {
         let neighbor = self.neighbors.get(peer).filter(|each| each.is_complete)?;
-        if neighbor.offered.contains_key(space) {
-            return Some(true);
-        }
-        if self.may_be_unlisted(peer, space) {
-            return None;
-        }
-        Some(false)
+        Some(neighbor.offered.contains_key(space))
     }
 
-    /// Explains which limit keeps spaces from syncing with a neighbor, if any does. The text names
-    /// no space, because barriers relay it to other nodes.
+    /// Explains that this store has no room for the spaces of a neighbor, if so. The text names no
+    /// space, because barriers relay it to other nodes.
     pub fn limit_problem(&self, node: &KnownNode<'_>) -> Option<String> {
         let neighbor = self.neighbors.get(&node.id)?;
         let is_missing = |space| !self.stored.contains(space);
-        if self.stored.len() >= STORED_SPACES_MAX && neighbor.only_there().iter().any(is_missing) {
-            return Some(full_store_problem());
-        }
-
-        self.hello_limit_problem(node)
+        let is_full = self.stored.len() >= STORED_SPACES_MAX;
+        (is_full && neighbor.only_there().iter().any(is_missing)).then(full_store_problem)
     }
 
     /// Whether only a neighbor itself can tell that it is missing no space.
@@ -190,16 +172,12 @@ impl Spaces {
         let Some(neighbor) = self.neighbors.get(&node.id) else {
             return false;
         };
-        let is_selection_unknown = node.peer.accepts_placement()
-            && matches!(node.wants(), Wants::Unknown)
-            && !neighbor.only_here().is_empty();
-        is_selection_unknown || self.may_have_unlisted(&node.id)
+        matches!(node.wants(), Wants::Unknown) && !neighbor.only_here().is_empty()
     }
 
     /// Whether a neighbor may not see that this node has yet to sync spaces with it.
-    pub fn has_unseen_spaces(&self, node: &KnownNode<'_>) -> bool {
-        matches!(self.neighbors.get(&node.id), Some(neighbor) if !neighbor.only_there().is_empty())
-            || self.is_rotating(&node.id) && self.absent(node).next().is_some()
+    pub fn has_unseen_spaces(&self, peer: &PeerId) -> bool {
+        matches!(self.neighbors.get(peer), Some(neighbor) if !neighbor.only_there().is_empty())
     }
 
     /// Creates the spaces that peers offer and this node is missing, one batch at a time.

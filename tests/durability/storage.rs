@@ -840,7 +840,13 @@ fn a_pull_after_a_bulk_write_sends_all_rows_instead_of_scanning_the_log() {
         }
         store.commit();
 
-        let Next::Send(mut requests) = client.pull(&store.replica).unwrap() else {
+        let mut next = client.pull(&store.replica).unwrap();
+        if matches!(&next, Next::Send(requests) if matches!(requests[..], [Request::Check { .. }]))
+        {
+            let buckets = crate::support::ask(&mut server, &mut peer, next);
+            next = client.receive(&mut store.replica, buckets).unwrap();
+        }
+        let Next::Send(mut requests) = next else {
             panic!("expected a request");
         };
         let request = requests.remove(0);

@@ -3,11 +3,13 @@
 use std::fs;
 use std::io::BufReader;
 
+use consilience::storage::SpaceReplica;
 use consilience::{ErrorKind, Observation, Store};
 use consilience_crdt::model::SpaceName;
 use consilience_sim::Random;
 
 use super::{dump, load, rain};
+use crate::support::pattern;
 
 #[test]
 fn one_space_of_a_backup_can_be_loaded() {
@@ -28,6 +30,30 @@ fn one_space_of_a_backup_can_be_loaded() {
         target.spaces().unwrap(),
         ["b"].map(|name| SpaceName::new(name).unwrap())
     );
+}
+
+#[test]
+fn a_load_compares_roots_even_after_a_large_pattern_has_changed() {
+    let space = Store::in_memory().unwrap().space("s").unwrap();
+    space.cite("small", ["1"]).unwrap();
+    for episodes in [0..1000, 1000..1001] {
+        space
+            .cite("large", episodes.map(|n| n.to_string()))
+            .unwrap();
+    }
+    let backup = dump(&space);
+
+    // The pattern vanishes without an event, so only the roots differ.
+    let damage = |replica: &mut SpaceReplica| {
+        replica.lose(replica.key(&pattern("small")))?;
+        replica.accept_loss()?;
+        Ok(replica.is_root_suspended())
+    };
+    let writer = space.store().writer().unwrap();
+    assert!(writer.run(&SpaceName::new("s").unwrap(), damage).unwrap());
+
+    space.store().load(&mut backup.as_slice(), None).unwrap();
+    assert!(space.get("small").unwrap().is_some());
 }
 
 #[test]

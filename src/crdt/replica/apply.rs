@@ -15,7 +15,8 @@ use super::error::Result;
 use super::rules::Rule;
 use super::state::{Batch, Replica};
 use super::storage::{
-    InPlace, IndexChange, Place, Places, Position, Record, Storage, Stored, check_content, places,
+    InPlace, IndexChange, Place, Places, Position, Record, State, Storage, Stored, check_content,
+    places,
 };
 use crate::model::codec::{Malformed, Sequence, content_digest, event_hash, unique_dot};
 use crate::model::{Actor, Content, Digest, Dot, Event, Hash4, Key, PatternId, Versions};

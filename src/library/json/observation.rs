@@ -1,7 +1,7 @@
 //! Deserializes an [`Observation`], either as it serializes or from the plain fields of a file.
 //!
-//! Only a map in a human-readable format can be plain. The key `is_int8`, which every version
-//! writes, marks a map as a serialized observation. Serde's untagged enums and flattened fields make
+//! Only a map in a human-readable format can be plain. The key `is_int8`, which is always
+//! written, marks a map as a serialized observation. Serde's untagged enums and flattened fields make
 //! any format appear human-readable, so the readable path accepts serialized observations too.
 
 use std::fmt;

@@ -479,7 +479,7 @@ fn now() -> Now {
     }
 }
 
-/// Encodes a response with field names, because it may go to a process of another version.
+/// Encodes the response to a network call.
 #[allow(clippy::unnecessary_wraps, reason = "every caller returns a result")]
 fn encoded(response: &impl Serialize) -> Result<Vec<u8>> {
     Ok(encode_fields(response))

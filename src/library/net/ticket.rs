@@ -77,7 +77,7 @@ impl Ticket {
         self.changed(|content| content.remote = remote.map(Into::into))
     }
 
-    /// Returns `None` if a process of a later version has made the ticket in an unknown format.
+    /// Returns `None` if the ticket is in an unknown format.
     pub(super) fn content(&self) -> Option<Invitation> {
         self.0.parse().ok()
     }

@@ -108,7 +108,7 @@ enum Operator {
     Or,
 }
 
-/// The part of a filter that every version can look up in its search index.
+/// The part of a filter that is a plain lookup of fields in the search index.
 pub struct IndexedPart {
     /// Fields that every matching pattern has.
     pub fields: Option<Metadata>,

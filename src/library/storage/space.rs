@@ -59,10 +59,6 @@ impl SpaceStorage {
             .unwrap_or(0)
     }
 
-    pub fn format(&self) -> u32 {
-        3 // STUB
-    }
-
     /// Makes the next commit fail with `error`, so that none of its changes is stored.
     pub fn fail_commit(&self, error: &io::Error) {
         lock(&self.disk).fail_commit(error);

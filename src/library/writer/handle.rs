@@ -231,10 +231,6 @@ impl Writer {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn format(&self) -> u32 {
-        3 // STUB
-    }
-
     /// Calls `listener` on the writer thread after each commit that has changed a space.
     pub fn on_commit(&self, listener: impl Fn(&Commit) + Send + 'static) {
         lock(&self.shared.listeners).push(Box::new(listener));

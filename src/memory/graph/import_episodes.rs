@@ -42,7 +42,7 @@ const NOTE_EXTENSIONS: [&str; 3] = ["md", "markdown", "txt"];
 const LINE_FIELD: &str = " line=";
 /// The number of hex digits in a checksum, which only has to tell apart the lines of one file.
 const CHECKSUM_LEN: usize = 12;
-/// The start of a record without a place, which every version reads as [`Place::Unknown`].
+/// The start of a record without a place, which is read as [`Place::Unknown`].
 const UNKNOWN_RECORD: &str = "[project=unknown";
 /// The number of a text's ids that [`is_edited`] tries. An import that cites a fact with a later id
 /// records a checksum, so its decisions do not depend on this limit.

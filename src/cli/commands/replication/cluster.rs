@@ -171,7 +171,9 @@ fn describe_ticket(store: &Store, filter: &Filter, scope: &Scope) -> Result<()> 
         _ if spaces.is_empty() => {
             say!("the ticket grants access to the whole store, which is currently empty");
         }
-        _ => say!("the ticket grants access to the whole store, including future spaces: {spaces}"),
+        Filter::All => {
+            say!("the ticket grants access to the whole store, including future spaces: {spaces}")
+        }
     }
     if !scope.memories.is_empty() {
         say!(

@@ -89,7 +89,7 @@ mod tests {
     use crate::storage::index::sled::generation::wait_until_unlocked;
 
     /// Too large for a page of sled, which puts it into a blob.
-    const LARGE: [u8; 200_000] = [7; 200_000];
+    static LARGE: [u8; 200_000] = [7; 200_000];
 
     /// Writes an index with the fingerprint of a log, and with a large value in one piece.
     fn write_old_index(directory: &Path) {

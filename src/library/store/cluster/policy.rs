@@ -6,7 +6,7 @@ use consilience_crdt::model::SpaceName;
 
 use crate::spaces::{Channel, SortedNames, SortedSpaces, Withheld};
 use crate::store::handle::Store;
-use crate::writer::{ErrorReason, Result};
+use crate::writer::ErrorReason;
 
 /// Combines the saved settings of a store, its running node and its drops. Returned by
 /// [`Cluster::space_policy`](crate::Cluster::space_policy).

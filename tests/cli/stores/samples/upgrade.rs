@@ -66,7 +66,7 @@ fn patterns(sample: &Sample) -> Vec<String> {
             lines.push(line.to_owned());
         }
     }
-    assert!(!lines.is_empty());
+    assert!(!lines.is_empty(), "{dump}");
     lines
 }
 

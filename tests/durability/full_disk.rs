@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use consilience::{Error, ErrorKind, ErrorReason, Observation, Space, Store};
 use consilience_sim::Random;
 
+use crate::support::files::copy_path;
 use crate::support::mount::Mount;
 use crate::support::seeds;
 
@@ -323,14 +324,21 @@ fn the_index_returns_to_disk_once_there_is_space() {
 #[ignore = "needs root"]
 fn a_format_that_cannot_be_raised_is_reported_as_a_full_disk() {
     let disk = Tmpfs::mount();
+    let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("migrations/v2/store");
+    copy_path(&sample, &disk.store());
     let store = Store::open(disk.store()).unwrap();
-    let space = store.space(SPACE).unwrap();
+    let space = store.space("a").unwrap();
     fill(&disk.filler(), 0);
 
     let observation = Observation::new("ferry").text("leaves at nine");
-    assert!(unless_full(space.observe(observation)).is_none());
+    assert!(unless_full(space.observe(observation.clone())).is_none());
     let failure = store.status().unwrap().write_failure;
-    assert!(failure.is_some_and(|failure| !failure.contains("damage")));
+    assert!(failure.is_some_and(|failure| failure.contains("disk format 5")));
+
+    fs::remove_file(disk.filler()).unwrap();
+    space.observe(observation).unwrap();
+    let format = fs::read_to_string(disk.store().join("FORMAT")).unwrap();
+    assert!(format.contains("\nformat 5\n"));
 }
 
 #[test]

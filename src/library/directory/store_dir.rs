@@ -224,8 +224,8 @@ impl StoreDir {
         lock_state(&self.state).format == FORMAT
     }
 
-    /// Durably moves the store to the current format. Call it before the log is written, so that a
-    /// store which was only read can still be rolled back to.
+    /// Durably moves the store to the current format. Call it before the log is written, and not
+    /// earlier, so that looking into a copy does not keep a rollback from using it.
     pub fn upgrade_format(&self) -> io::Result<()> {
         if self.has_current_format() {
             return Ok(());
@@ -233,6 +233,10 @@ impl StoreDir {
         self.write(|state| {
             state.format = FORMAT;
             state.pattern_format = None;
+        })
+        .map_err(|error| {
+            let message = format!("cannot move the store to disk format {FORMAT}: {error}");
+            io::Error::new(error.kind(), message)
         })
     }
 

@@ -41,7 +41,7 @@ use super::rebuild::Rebuild;
 use super::sharing::copy_error;
 use super::starts::{StartRecord, StartRecords};
 use super::strays::remove_earlier_files;
-use super::upgrade;
+use super::upgrade::log_start;
 use crate::platform::environment::{self, Limit};
 use crate::spaces::{STORED_SPACES_MAX, STORED_SPACES_WARNING};
 
@@ -100,11 +100,11 @@ pub struct Disk {
     staged_position: Option<Position>,
     /// Whether any pattern may have blocks, in the index or staged.
     pub(super) has_blocks: bool,
-    pub(super) binder: Binder,
+    binder: Binder,
     /// Why the index must be rebuilt, if it must.
     index_failure: Option<io::Error>,
     /// The error of a write that has left the replicas ahead of the disk.
-    pub(super) write_failure: Option<io::Error>,
+    write_failure: Option<io::Error>,
     /// The position at which the replay starts. Only set while the replicas are being opened.
     replayed_from: Option<Position>,
     /// Whether a replay could not complete the next commit if a crash interrupted it. The commit
@@ -259,8 +259,12 @@ impl Disk {
             position = None;
         }
         if let Some(indexed) = position
-            && (!upgrade::log_start::agree_with_index(&mut disk, indexed)?
-                || binding.requires_rebuild(&*disk.reader.index, indexed, &disk.log)?)
+            && (!log_start::agree_with_index(
+                &mut disk.log,
+                &disk.reader,
+                &mut disk.binder,
+                indexed,
+            )? || binding.requires_rebuild(&*disk.reader.index, indexed, &disk.log)?)
         {
             position = None;
         }
@@ -640,13 +644,13 @@ impl Disk {
     /// is indistinguishable from a torn write.
     pub fn mark_end(&mut self) -> io::Result<()> {
         if self.is_end_marked {
-            upgrade::log_start::record(self);
+            self.record_start();
             return Ok(());
         }
         self.commit_extent_record()
     }
 
-    pub(super) fn commit_extent_record(&mut self) -> io::Result<()> {
+    fn commit_extent_record(&mut self) -> io::Result<()> {
         // Unless the index covers the extent record, its loss looks like that of unknown writes.
         let is_indexed = self.is_index_complete().unwrap_or(false);
         self.append_start_records()?;
@@ -656,6 +660,17 @@ impl Disk {
         }
         self.is_end_marked = true;
         self.commit()
+    }
+
+    /// Commits the extent record that an upgrade asks for, if any. Nothing may be staged.
+    fn record_start(&mut self) {
+        if self.write_failure.is_none()
+            && log_start::needs_extent_record(&self.log)
+            && let Err(error) = self.commit_extent_record()
+        {
+            tracing::debug!(%error, "cannot record the start of the log");
+            self.write_failure = None;
+        }
     }
 
     /// Whether nothing was appended since the log was opened, or since [`Disk::mark_end`].
@@ -825,7 +840,7 @@ impl Disk {
 
         let had_position = position(&*self.reader.index)?.is_some();
         self.set_position(Some(self.log.durable_end()))?;
-        upgrade::log_start::record(self);
+        self.record_start();
         // Otherwise the position could stay in a buffer, and a kill would cause a rebuild.
         if !had_position && !self.is_fast_path() && !self.spaces.is_empty() {
             self.reader.index.sync()?;

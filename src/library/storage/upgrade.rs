@@ -10,7 +10,8 @@
 //! invariants hold:
 //!
 //! - An upgrade can be interrupted and repeated at any step.
-//! - No upgrade discards the index, which may be the only record of what a damaged log has lost.
+//! - No upgrade discards an intact index, which may be the only record of what a damaged log has
+//!   lost.
 //! - If an upgrade cannot write, the store opens without it, and the upgrade stays due.
 //!
 //! Format 0 has no log, and is migrated as a whole by `store/format0.rs`. Patterns that are

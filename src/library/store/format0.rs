@@ -90,7 +90,11 @@ pub fn read(folder: &Path) -> Result<Option<Store>> {
     if !is_old(folder) {
         return Ok(None);
     }
-    let _lock = crate::directory::lock(folder)?;
+    // Locking creates the file, and no process has the store open without it.
+    let has_lock_file = folder.join("LOCK").exists();
+    let _lock = has_lock_file
+        .then(|| crate::directory::lock(folder))
+        .transpose()?;
 
     // sled cannot open a database without writing to it.
     let temporary = tempfile::tempdir()?;

@@ -396,7 +396,11 @@ impl Writer {
         let next;
         (*client, next) = self.run_write(space, move |replica| {
             let next = match response {
-                None => pull.pull(replica)?,
+                None => {
+                    // A backup can repair damage that only the roots reveal.
+                    replica.resume_root();
+                    pull.pull(replica)?
+                }
                 Some(response) => pull.receive(replica, response)?,
             };
 

@@ -72,13 +72,13 @@ fn a_unit_that_keeps_failing_never_reaches_the_start_limit() {
 
 #[test]
 fn only_a_log_level_hides_warnings() {
-    // The first metadata raises the format of a store with a key, which logs a warning.
+    // A conflicted copy of a file of the store causes a warning.
     let log_with = |filter: &str| {
         let store = tempfile::tempdir().unwrap();
         ok(store.path(), &["cite", "tea", "episode"]);
-        std::fs::write(store.path().join("cluster.key"), "0a".repeat(32)).unwrap();
+        std::fs::write(store.path().join("FORMAT (conflicted copy)"), "").unwrap();
         let mut command = consilience(store.path());
-        command.args(["observe", "tea", "--metadata", r#"{"a": 1}"#]);
+        command.args(["get", "tea"]);
         let output = command.env("CONSILIENCE_LOG", filter).output().unwrap();
         String::from_utf8(output.stderr).unwrap()
     };

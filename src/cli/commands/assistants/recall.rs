@@ -6,13 +6,14 @@ use consilience::{Space, Store};
 use consilience_memory::Hook;
 use consilience_memory::sharing::SharedMemories;
 
-use crate::failure::Result;
+use crate::failure::{Code, Failure, Result};
 use crate::node::remotes;
 use crate::options::Cli;
 use crate::platform;
 use crate::stores::selected::as_shared;
 use crate::stores::source::{named_space, read, space};
 use crate::ui::output::Stdout;
+use crate::ui::terminal::say;
 
 /// Maximum number of bytes read from stdin.
 const MAX_PROMPT_BYTES: u64 = 1024 * 1024;
@@ -56,11 +57,20 @@ pub fn recall(options: &Recall, cli: &Cli) -> Result<()> {
         .ok()
         .and_then(|store| hook.missed_start(store));
     let hooks = missed.iter_mut().chain([&mut hook]);
-    let mut output: String = hooks.flat_map(|hook| memories(hook, cli)).collect();
+    let mut output: String = hooks
+        .flat_map(|hook| memories(hook, cli).inspect_err(report_if_locked))
+        .collect();
     if matches!(options.format, Format::Json) && !output.is_empty() {
         output = format!("{}\n", hook.to_json(&output));
     }
     Ok(Stdout.write_all(output.as_bytes())?)
+}
+
+/// Names the process that keeps the hook from the store, which only the user can restart or resume.
+fn report_if_locked(failure: &Failure) {
+    if matches!(failure.code, Code::Locked) {
+        say!("{}", failure.message);
+    }
 }
 
 /// Reads the personal spaces and the shared memories, or the one memory that `--memory` selects.

@@ -13,7 +13,6 @@ use consilience_crdt::replica::{Position, Record};
 
 use crate::storage::binding::{Binder, has_all_events, stored_fingerprint};
 use crate::storage::blocks::Detail;
-use crate::storage::disk::Disk;
 use crate::storage::drops::Drops;
 use crate::storage::index::Index;
 use crate::storage::log::Log;
@@ -23,33 +22,32 @@ use crate::storage::starts::read_start_records;
 
 /// Compares the start of the log with an index at `position`, if either may be unaware of a missing
 /// file. Returns whether the index can be kept.
-pub fn agree_with_index(disk: &mut Disk, position: Position) -> io::Result<bool> {
-    let index = &*disk.reader.index;
-    let is_start_overlooked = overlooks_missing_start(index, &disk.log)?;
-    if !is_start_overlooked && disk.log.is_start_recorded() {
+pub fn agree_with_index(
+    log: &mut Log,
+    reader: &Reader,
+    binder: &mut Binder,
+    position: Position,
+) -> io::Result<bool> {
+    let index = &*reader.index;
+    let is_start_overlooked = overlooks_missing_start(index, log)?;
+    if !is_start_overlooked && log.is_start_recorded() {
         return Ok(true);
     }
 
-    let needs_earlier_file = lacks_first_file(&disk.reader, position, &disk.log).unwrap_or(false)
-        && has_all_events(index, position, &disk.log).unwrap_or(false);
+    let needs_earlier_file = lacks_first_file(reader, position, log).unwrap_or(false)
+        && has_all_events(index, position, log).unwrap_or(false);
     if needs_earlier_file {
         // How much is missing may be unknown.
-        disk.log.begin_by(disk.log.first_file()? - 1);
-        disk.binder = Binder::default();
+        log.begin_by(log.first_file()? - 1);
+        *binder = Binder::default();
     }
     Ok(needs_earlier_file || !is_start_overlooked)
 }
 
-/// Records where the log must begin, if the log does not say so and the disk can be written.
-/// Otherwise the next process checks the log again. Nothing may be staged.
-pub fn record(disk: &mut Disk) {
-    let is_due = !disk.log.is_start_recorded()
-        && disk.write_failure.is_none()
-        && disk.log.files().free().unwrap_or(0) > 0;
-    if is_due && let Err(error) = disk.commit_extent_record() {
-        tracing::debug!(%error, "cannot record the start of the log");
-        disk.write_failure = None;
-    }
+/// Whether an extent record would complete the upgrade, and the disk can be written. Until the log
+/// has one, each process checks its start again.
+pub fn needs_extent_record(log: &Log) -> bool {
+    !log.is_start_recorded() && log.files().free().unwrap_or(0) > 0
 }
 
 /// Whether the first log files are missing, and the fingerprint shows neither them nor the gap.

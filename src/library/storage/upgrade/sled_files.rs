@@ -1,7 +1,7 @@
 //! Moves an index whose sled files are in the index directory itself into the first generation.
 //!
 //! Such a database can have large values in one piece, which copying the rows divides into parts.
-//! The old files are deleted only once the generation is complete.
+//! The old files are deleted only once the generation is complete, or if they are damaged.
 
 use std::io;
 use std::path::Path;
@@ -27,10 +27,13 @@ pub fn run(directory: &Path) -> io::Result<Option<MemoryIndex>> {
         delete_generations(directory)?;
         if let Err(error) = copy_to_disk(&old, directory) {
             delete_generations(directory)?;
-            // The same failure here means that the old files are damaged.
-            if let Ok(rows) = copy_to_memory(&old) {
-                tracing::warn!(%error, "cannot upgrade the index; keeping it in memory");
-                return Ok(Some(rows));
+            match copy_to_memory(&old) {
+                Ok(rows) => {
+                    tracing::warn!(%error, "cannot upgrade the index; keeping it in memory");
+                    return Ok(Some(rows));
+                }
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {}
+                Err(error) => return Err(error),
             }
         }
     }
@@ -46,17 +49,13 @@ fn is_sled_file(entry: &Path) -> bool {
 
 /// Returns `None` if the database is damaged.
 fn open(directory: &Path) -> io::Result<Option<Generation>> {
-    use io::ErrorKind::{QuotaExceeded, StorageFull, WouldBlock};
-
     let guard = || {
         let directory = directory.to_owned();
         PanicGuard::new(move || drop(directory::delete(&directory, is_sled_file)))
     };
     match Generation::open_in(directory.into(), 0, guard) {
-        Err(error) if matches!(error.kind(), WouldBlock | StorageFull | QuotaExceeded) => {
-            Err(error)
-        }
-        result => Ok(result.ok()),
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(None),
+        result => result.map(Some),
     }
 }
 

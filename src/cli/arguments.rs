@@ -266,8 +266,8 @@ pub enum Verb {
     /// Print a ticket that lets another machine join this cluster
     ///
     /// A ticket covers the whole store: its holder can read and change every space that a node of
-    /// the cluster replicates. With --space, --replicate or --no-spaces, the command fails if the
-    /// running node replicates other spaces too.
+    /// the cluster replicates. With --space, --replicate or --no-spaces, the store saves that list. A
+    /// running node keeps its own list, and the command fails if that allows other spaces.
     Invite {
         /// An address at which other machines can reach this node [default: the addresses of its
         /// network interfaces]
@@ -285,8 +285,9 @@ pub enum Verb {
     /// Join a cluster or a shared memory using a ticket
     ///
     /// Joining uploads the patterns of this store to every node of the cluster. The command lists
-    /// them first, and asks for confirmation if run in a terminal. --space, --replicate and
-    /// --no-spaces limit the spaces. The store saves that choice, and `placement add` extends it.
+    /// them first, and asks for confirmation. Without a terminal, facts and the keys of shared memories
+    /// go to another cluster only with --yes. --space, --replicate and --no-spaces limit the spaces.
+    /// The store saves that choice, and `placement add` extends it.
     ///
     /// A ticket from `share` attaches that shared memory instead, and uploads nothing.
     ///

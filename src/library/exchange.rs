@@ -62,7 +62,7 @@ use crate::directory::{Heard, Source, with_denial};
 use crate::erasure::{self, Erasure, Progress};
 use crate::keys::record_exchange;
 use crate::process::Call;
-use crate::spaces::{Channel, SPACES_MAX, SortedNames, SortedSpaces};
+use crate::spaces::SPACES_MAX;
 use crate::store::{self, ChangedSpaces, Space, SpacePolicy, Store};
 use crate::tombstone::is_blank;
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
@@ -97,12 +97,7 @@ pub type SpaceFilter = Box<dyn Fn(&SpaceName) -> bool + Send + Sync + UnwindSafe
 pub struct Exchanger {
     store: Store,
     folder: Folder,
-    /// The one space to exchange. The list is empty if its name is invalid.
-    space: Option<SortedNames>,
-    filter: Option<SpaceFilter>,
-    saved: SortedSpaces,
-    /// Takes the place of `saved` if the folder is a saved remote.
-    remote_policy: Option<SpacePolicy>,
+    policy: SpacePolicy,
     /// When an exchange was last allowed to replace the files of other nodes.
     last_replacement: Option<Instant>,
     /// The result of the last exchange, and the changes since.
@@ -146,8 +141,9 @@ impl Exchanger {
     ///
     /// `cluster_key` is the path of a key file. If it is `None`, the store's own key is used, and
     /// generated if necessary. The exchanger follows rotations of the key. `space` restricts the
-    /// exchange to a single space. Otherwise it covers the spaces that the store has chosen to
-    /// replicate, even if they are paused. A [shared store](crate::SharedKey) uses the subdirectory
+    /// exchange to a single space, which is sent even if it is paused or excluded. Otherwise the
+    /// exchange covers the spaces that the store replicates, and its settings unless the store is
+    /// limited to a list of spaces. A [shared store](crate::SharedKey) uses the subdirectory
     /// `shared-ID` of `folder`, unless `folder` has that name itself.
     ///
     /// Fails if the key cannot be read or created, if an in-memory store is given no key file, or
@@ -170,31 +166,26 @@ impl Exchanger {
         Ok(Self {
             store: store.clone(),
             folder: Folder::new(path, key_file),
-            space: space.map(|name| SortedNames::new(Vec::from_iter(SpaceName::new(&name)))),
-            filter: None,
-            saved: SortedSpaces::default(),
-            remote_policy: None,
+            policy: SpacePolicy::of(store)?.exchanging(space),
             last_replacement: None,
             baseline: Cached::new(),
             states: Cached::new(),
         })
     }
 
-    /// Limits the exchange to the spaces that `filter` accepts, or lifts that limit. The
-    /// [settings](crate::Cluster::settings) are exchanged regardless.
+    /// Further limits the exchange to the spaces that `filter` accepts, or lifts that limit. The
+    /// filter does not apply to the [settings](crate::Cluster::settings).
     pub fn set_filter(&mut self, filter: Option<SpaceFilter>) {
-        self.filter = filter;
+        self.policy.filter = filter.map(Arc::from);
         self.clear_caches();
     }
 
-    /// Declares that the folder is a saved remote, which gets the spaces that `policy` sends to
-    /// remotes.
+    /// Sets the one space that is sent even if it is paused or excluded. The user must have named it.
     #[doc(hidden)]
-    pub fn set_remote_policy(&mut self, policy: SpacePolicy) {
-        if !matches!(&self.remote_policy, Some(old) if old.has_rules_of(&policy)) {
+    pub fn set_requested(&mut self, space: Option<SpaceName>) {
+        if mem::replace(&mut self.policy.requested, space) != self.policy.requested {
             self.clear_caches();
         }
-        self.remote_policy = Some(policy);
     }
 
     /// Declares that the folder is a private checkout, whose changes the caller publishes
@@ -470,7 +461,7 @@ impl Exchanger {
         // Deleting the files of former keys is safe only after all spaces have been published.
         let mut has_deleted_former = false;
         if result.is_ok() && matches!(scope, Scope::All) {
-            let all_spaces = self.selects_all();
+            let all_spaces = self.policy.sends_all();
             let has_erased = progress.iter().any(|request| request.is_complete);
             has_deleted_former = self
                 .folder
@@ -595,18 +586,13 @@ impl Exchanger {
 
     /// Reads the key and the choice of spaces, which other processes can change at any time.
     fn reload_settings(&mut self) -> Result<()> {
-        #[cfg(feature = "net")]
-        {
-            let saved = SortedSpaces::new(self.store.cluster().saved_spaces()?);
-            if mem::replace(&mut self.saved, saved) != self.saved {
-                self.clear_caches();
-            }
+        if self.policy.reload()? {
+            self.clear_caches();
         }
 
         let key_id = self.folder.key_id();
         self.folder.reload_key()?;
-        // A filter can change its answers at any time.
-        if self.folder.key_id() != key_id || self.filter.is_some() {
+        if self.folder.key_id() != key_id {
             self.clear_caches();
         }
         Ok(())
@@ -728,7 +714,7 @@ impl Exchanger {
 
     /// Returns the settings, if they exist and are exchanged. `first` is the first selected space.
     fn settings_space(&self, first: Option<&SpaceName>) -> Result<Option<(Name, Space)>> {
-        if self.space.is_some() {
+        if !self.policy.sends_settings() {
             return Ok(None);
         }
         let Some(settings) = self.store.cluster().existing_settings()? else {
@@ -759,9 +745,14 @@ impl Exchanger {
         stored.retain(|name| !name.is_internal());
         let mut is_over_limit = false;
         for name in scan.by_space.keys().filter(|name| scope.covers(name)) {
-            let is_selected = self.is_selected(&name.space);
-            let is_settings = self.space.is_none() && name.is_settings();
-            if !(is_selected || is_settings) || known.contains(name) {
+            // The settings are filed under the name of another space.
+            let is_settings = name.is_settings();
+            let is_selected = if is_settings {
+                self.policy.sends_settings()
+            } else {
+                self.is_selected(&name.space)
+            };
+            if !is_selected || known.contains(name) {
                 continue;
             }
             // Without its tombstones, a stored space would show what other nodes have removed.
@@ -791,27 +782,7 @@ impl Exchanger {
     }
 
     fn is_selected(&self, space: &SpaceName) -> bool {
-        let named = self.space.as_ref();
-        let is_allowed = match &self.remote_policy {
-            Some(policy) => policy.excludes(space, Channel::Remote).is_none(),
-            None => {
-                !space.is_local()
-                    && self
-                        .saved
-                        .excludes(space, Channel::Exchange, named)
-                        .is_none()
-            }
-        };
-        is_allowed && self.filter.as_ref().is_none_or(|filter| filter(space))
-    }
-
-    fn selects_all(&self) -> bool {
-        let named = self.space.as_ref();
-        let allows_all = match &self.remote_policy {
-            Some(policy) => policy.sends_all_to_remotes(),
-            None => self.saved.allows_all(Channel::Exchange, named),
-        };
-        allows_all && self.filter.is_none()
+        self.policy.excludes(space).is_none()
     }
 
     /// Adds the shared folder's path to an error.

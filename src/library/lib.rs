@@ -254,13 +254,13 @@ pub use process::{
     PeerStatus, PlacementState, ReplacedPeer, SpacePlacement, SpaceStatus, Status, Synced, Traffic,
 };
 pub use search::{Filter, Keywords, excerpt};
-#[cfg(feature = "net")]
-#[doc(hidden)]
-pub use spaces::Withheld;
 #[doc(hidden)]
 pub use spaces::list_spaces;
 #[cfg(feature = "net")]
 pub use spaces::{Channel, SavedSpaces, ServerLimits};
+#[cfg(feature = "net")]
+#[doc(hidden)]
+pub use spaces::{NamedBy, SpaceLists, Withheld};
 #[doc(hidden)]
 pub use store::NodeNames;
 #[cfg(feature = "net")]

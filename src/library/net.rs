@@ -27,6 +27,7 @@ pub mod proto;
 mod request;
 mod resolver;
 mod settings;
+mod spaces;
 mod ticket;
 mod transport;
 

@@ -7,4 +7,9 @@ mod policy;
 pub use limits::{
     NAMED_SPACES_MAX, SPACES_MAX, STORED_SPACES_MAX, STORED_SPACES_WARNING, list_spaces,
 };
-pub use policy::{Channel, SavedSpaces, ServerLimits, SortedNames, SortedSpaces, Withheld};
+pub use policy::{
+    Channel, NamedBy, SavedSpaces, ServerLimits, SortedNames, SortedSpaces, SpaceLists, Withheld,
+};
+
+/// The file in the directory of a store that holds its [`SavedSpaces`].
+pub const SPACES_FILE: &str = "spaces.json";

@@ -33,8 +33,6 @@ pub(crate) use self::changed_spaces::ChangedSpaces;
 pub use self::cluster::Cluster;
 pub use self::cluster::names::NodeNames;
 pub use self::cluster::peer_id::PeerId;
-#[cfg(feature = "net")]
-pub(crate) use self::cluster::policy::NodeSpaces;
 pub use self::cluster::policy::SpacePolicy;
 pub use self::cluster::ticket::Ticket;
 pub(crate) use self::handle::Mode;

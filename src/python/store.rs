@@ -384,11 +384,10 @@ impl Store {
     /// - `peers`: addresses to dial, in addition to those that the store remembers.
     /// - `mdns`: whether to discover peers on the local network.
     /// - `cluster_key`: the file with the cluster's secret key, if it is not in the store.
-    /// - `spaces`: the spaces to sync. Defaults to those that `consilience join` has saved, or else
-    ///   to all. With an empty list, the node syncs only the spaces from `add_space`. This limit
-    ///   lasts only for this connection. To save one, call `pause_space`, or start a server with
-    ///   `consilience serve --replicate`. If `open` has already connected the store, other spaces
-    ///   may have been sent, and this call warns of that.
+    /// - `spaces`: the only spaces to sync. The store saves this list for all programs, in place of
+    ///   its last one. By default, the saved list stays, and a new store syncs all spaces. With an
+    ///   empty list, the node syncs only the spaces from `add_space`. If `open` has already connected
+    ///   the store, other spaces may have been sent, and this call warns of that.
     /// - `zone`: the location of this node, such as a home network. In a large cluster, most
     ///   traffic stays within a zone.
     #[pyo3(signature = (*, name=None, listen=None, peers=None, mdns=true, cluster_key=None, spaces=None, zone=None))]
@@ -403,7 +402,7 @@ impl Store {
         spaces: Option<Vec<String>>,
         zone: Option<String>,
     ) -> PyResult<()> {
-        let limit = spaces.clone();
+        let is_limited = spaces.is_some();
         let name = name.unwrap_or_else(consilience_cli::host_name);
         let listen = listen.unwrap_or_default();
         let peers = peers.unwrap_or_default();
@@ -422,14 +421,11 @@ impl Store {
             {
                 tracing::warn!("{warning}");
             }
-            if let Some(spaces) = &limit {
-                store.cluster().reconnect_with_spaces(spaces)?;
-            }
             store.cluster().connect(config)?;
             zone.map_or(Ok(()), |zone| store.cluster().set_zone(zone))
         });
         // The limit applies first, because a program can turn warnings into errors.
-        if limit.is_some() && self.connect {
+        if is_limited && self.connect {
             warn(
                 "`open` has already connected the store, so other spaces may have been sent: use \
                  `open(connect=False)` before `connect(spaces=...)`",

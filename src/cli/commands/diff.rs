@@ -7,7 +7,7 @@ mod sides;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use consilience::{Channel, Space, SpaceName, Store, list_spaces};
+use consilience::{Space, SpaceName, Store, list_spaces};
 use consilience_memory::backup::{missing_authors, missing_pins, shared_id};
 use consilience_memory::support::store::{DEFAULT_SPACE, shared_spaces};
 use consilience_memory::support::text::shorten;
@@ -172,9 +172,7 @@ fn report_missing(
 
     let policy = other.cluster().space_policy()?;
     for name in names {
-        if policy.withholds(&name, Channel::Peers).is_none()
-            && !holder.existing_space(&name)?.is_empty()?
-        {
+        if policy.withholds(&name).is_none() && !holder.existing_space(&name)?.is_empty()? {
             missing.push(name);
         }
     }

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use consilience::{Channel, Space, SpaceName, Store, Ticket};
+use consilience::{Space, SpaceName, Store, Ticket};
 use consilience_memory::remotes::{Link, Location, Remotes};
 use consilience_memory::sharing::{PERSONAL, SharedMemories, SharedMemory};
 use consilience_memory::support::store::saved_peers;
@@ -99,7 +99,7 @@ pub fn explain_local_write(store: &Store, directory: &Path, cli: &Cli) {
 pub fn explain_erasure(space: &Space, directory: &Path, cli: &Cli) {
     let store = space.store();
     let is_withheld = match (store.cluster().space_policy(), SpaceName::new(space.name())) {
-        (Ok(policy), Ok(name)) => policy.withholds(&name, Channel::Remote).is_some(),
+        (Ok(policy), Ok(name)) => policy.withholds(&name).is_some(),
         _ => false,
     };
     if !is_withheld && !links(store, directory).is_empty() {

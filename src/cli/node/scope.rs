@@ -2,24 +2,24 @@
 
 use std::path::PathBuf;
 
-use consilience::{
-    Channel, Claim, ErrorKind, SpaceName, SpacePolicy, SpaceStatus, Store, Withheld,
-};
+use consilience::{Claim, SpaceName, SpacePolicy, SpaceStatus, Store, Ticket, Withheld};
+use consilience_memory::Kind;
 use consilience_memory::sharing::{SharedMemories, describe_upload, summarize_spaces};
 use consilience_memory::support::store::describe_erasures;
 use consilience_memory::support::text::quoted;
+use itertools::Itertools;
 
 use crate::failure::{Code, Result, ensure, require};
 use crate::options::Cli;
 use crate::stores::shared::attached_names;
-use crate::ui::terminal::{Streams, confirm_if_interactive, is_interactive, say};
+use crate::ui::terminal::{Streams, confirm, is_interactive, say};
 
 // The options that limit a node to some spaces, as alternatives to `--space`. This is not a doc
 // comment, because clap would turn it into help text.
 #[derive(clap::Args)]
 pub struct SpaceOptions {
     /// Replicate only this space and those from `placement add`. Can be repeated [default: the
-    /// spaces that `join` has saved, or else all]
+    /// spaces that the store has saved, or else all]
     #[arg(long, value_name = "SPACE")]
     replicate: Vec<String>,
     /// Replicate only the spaces from `placement add`
@@ -85,26 +85,22 @@ pub fn replicated_names(names: &[String]) -> Result<Vec<SpaceName>> {
 
 /// The spaces that a node is configured to replicate. The saved placement takes precedence.
 pub enum Filter {
-    /// The spaces that `join` has saved, or else every space, including those created later.
+    /// Every space, including those created later. As an option, it lifts no saved limit.
     All,
     /// Only these spaces.
     Only(Vec<SpaceName>),
 }
 
 impl Filter {
-    /// Asks the other process that has the store open.
-    ///
-    /// Returns `None` if there is no such process, or if it does not run a node.
-    pub fn of_running_node(store: &Store) -> Result<Option<Self>> {
-        if !store.is_attached() {
-            return Ok(None);
-        }
-        match store.cluster().space_filter() {
-            Ok(Some(spaces)) if !is_saved_choice(&spaces, store)? => Ok(Some(Self::Only(spaces))),
-            Ok(_) => Ok(Some(Self::All)),
-            Err(error) if error.kind() == ErrorKind::NotConnected => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+    /// The spaces that the store has saved, with its additions and pauses.
+    pub fn of_store(store: &Store) -> Result<Self> {
+        let saved = store.cluster().saved_spaces()?;
+        let Some(list) = saved.list() else {
+            return Ok(Self::All);
+        };
+        let listed = list.iter().chain(&saved.added).sorted().dedup();
+        let replicated = listed.filter(|space| !saved.paused.contains(*space));
+        Ok(Self::Only(replicated.cloned().collect()))
     }
 
     /// The filter that `--space` asks for.
@@ -123,42 +119,21 @@ impl Filter {
             Self::Only(spaces) => Some(spaces.iter().map(ToString::to_string).collect()),
         }
     }
-
-    /// Whether `other` includes every space that this filter does.
-    pub fn is_within(&self, other: &Self) -> bool {
-        match self {
-            Self::All => matches!(other, Self::All),
-            Self::Only(spaces) => spaces.iter().all(|space| other.includes(space)),
-        }
-    }
-
-    /// Whether peers may receive this space, unless it is local.
-    pub fn includes(&self, space: &SpaceName) -> bool {
-        match self {
-            Self::All => true,
-            Self::Only(spaces) => spaces.contains(space),
-        }
-    }
 }
 
-/// Whether the spaces of the running node are just those that the store has saved.
-fn is_saved_choice(running: &[SpaceName], store: &Store) -> Result<bool> {
-    let saved = store.cluster().saved_spaces()?;
-    let (Some(chosen), None) = (&saved.chosen, &saved.limits.spaces) else {
-        return Ok(false);
-    };
-    let policy = store.cluster().space_policy()?.ignoring_node();
-    let is_sent = |space| policy.withholds(space, Channel::Peers).is_none();
-    let mut expected = chosen.iter().filter(|space| is_sent(space));
-    Ok(expected.all(|space| running.contains(space)) && running.iter().all(is_sent))
-}
-
-/// Returns what must follow `serve` in our advice, because a plain `serve` lifts the saved limits.
+/// Returns what must follow `serve` in our advice, because a plain `serve` lifts the saved
+/// addresses and turns mDNS on.
 pub fn keep_limits(store: &Store) -> &'static str {
     // A server also runs the nodes of the shared memories, which have limits of their own.
     let has_shared = |directory: PathBuf| !matches!(SharedMemories::new(store, &directory).list(), Ok(list) if list.is_empty());
     match store.cluster().saved_spaces() {
-        Ok(saved) if saved.limits.is_empty() && !store.directory().is_some_and(has_shared) => "",
+        Ok(saved)
+            if saved.limits.listen.is_empty()
+                && !saved.limits.no_mdns
+                && !store.directory().is_some_and(has_shared) =>
+        {
+            ""
+        }
         _ => " --keep-limits",
     }
 }
@@ -168,49 +143,50 @@ pub fn serve_again(store: &Store) -> String {
     format!("serve{}", keep_limits(store))
 }
 
-/// Names the limits that the node has inherited from a server that is no longer running.
+/// Names the saved limits, unless a running server does.
 pub fn report_inherited_limits(store: &Store, cli: &Cli) {
-    if matches!(cli.store(), Ok(directory) if Claim::of_store(directory).is_held_by_other()) {
-        return;
-    }
-    match store.cluster().saved_spaces() {
-        Ok(saved) if saved.limits.is_empty() => {}
-        Ok(saved) => {
-            let mut limits = saved.limits;
-            if let Some(spaces) = &mut limits.spaces {
-                spaces.retain(|space| !saved.added.contains(space));
-                spaces.extend(saved.added);
-            }
-            say!(
-                "the limits of the last server still apply: {limits}. A server without \
-                 --keep-limits lifts them"
-            );
-        }
-        Err(error) => say!("cannot read this node's limits, so it shares nothing: {error}"),
+    if !matches!(cli.store(), Ok(directory) if Claim::of_store(directory).is_held_by_other())
+        && let Err(failure) = report_limits(store)
+    {
+        say!(
+            "cannot read this node's limits, so it shares nothing: {}",
+            failure.message
+        );
     }
 }
 
-/// Returns the value of [`Config::spaces`](consilience::Config::spaces) for a command that syncs as
-/// a side effect. There, `--space` can narrow the saved choice, but never widen it.
-pub fn narrowed_spaces(store: &Store, cli: &Cli) -> Result<Option<Vec<String>>> {
-    let mut filter = Filter::from_option(cli.space.as_deref())?;
-    if let Filter::Only(spaces) = &mut filter {
-        let policy = store.cluster().space_policy()?.ignoring_node();
-        spaces.retain(|space| policy.withholds(space, Channel::Peers).is_none());
+/// Names the saved limits, and how to lift them.
+pub fn report_limits(store: &Store) -> Result<()> {
+    let mut limits = store.cluster().saved_spaces()?.limits;
+    let mut remedies = Vec::new();
+    if let Filter::Only(spaces) = Filter::of_store(store)? {
+        limits.spaces = Some(spaces);
+        remedies.push("`serve --lift-limits` replicates all spaces");
     }
-    Ok(filter.to_config())
+    if !limits.listen.is_empty() || limits.no_mdns {
+        remedies.push("a server without --keep-limits sets its own addresses and mDNS");
+    }
+
+    if !limits.is_empty() {
+        say!("this node's limits are: {limits} ({})", remedies.join("; "));
+    }
+    Ok(())
+}
+
+#[allow(clippy::unnecessary_wraps)]
+pub fn narrowed_spaces(_: &Store, _: &Cli) -> Result<Option<Vec<String>>> {
+    Ok(None) // STUB
 }
 
 /// The spaces of a store that have data, split by the answers of a [`SpacePolicy`].
 ///
 /// Local spaces and spaces that were never written to are in none of the lists.
 pub struct Scope {
+    store: Store,
     /// The spaces that peers receive.
     pub shared: Vec<SpaceStatus>,
-    /// The spaces that stay on this node only while the running program limits it.
-    pub withheld: Vec<SpaceStatus>,
-    /// The spaces that stay on this node because `join` or the last server has left them out.
-    pub not_chosen: Vec<SpaceStatus>,
+    /// The spaces that stay on this node because they are not on its list.
+    pub excluded: Vec<SpaceStatus>,
     /// The spaces that stay on this node until they are added again.
     pub paused: Vec<SpaceStatus>,
     /// The names of the shared memories, whose keys peers receive.
@@ -222,27 +198,29 @@ pub struct Scope {
 impl Scope {
     /// Returns the scope of the network, as the store is now.
     pub fn of_peers(store: &Store) -> Result<Self> {
-        Self::new(store, &store.cluster().space_policy()?, Channel::Peers)
+        Self::new(store, &store.cluster().space_policy()?)
     }
 
-    pub fn new(store: &Store, policy: &SpacePolicy, channel: Channel) -> Result<Self> {
+    pub fn new(store: &Store, policy: &SpacePolicy) -> Result<Self> {
         let status = store.status_without_roots()?;
-        let memories = status.folder.map(|folder| attached_names(store, &folder));
+        let memories = status
+            .folder
+            .filter(|_| policy.sends_settings())
+            .map(|folder| attached_names(store, &folder));
         let mut scope = Self {
             shared: Vec::new(),
-            withheld: Vec::new(),
-            not_chosen: Vec::new(),
+            store: store.clone(),
+            excluded: Vec::new(),
             paused: Vec::new(),
             memories: memories.unwrap_or_default(),
             erasures: describe_erasures(store)?,
         };
         for space in status.spaces.into_iter().filter(|space| space.events > 0) {
-            match policy.withholds(&space.name, channel) {
+            match policy.withholds(&space.name) {
                 None => scope.shared.push(space),
                 Some(Withheld::Local | Withheld::Dropped) => {}
                 Some(Withheld::Paused) => scope.paused.push(space),
-                Some(Withheld::NotNamed) => scope.withheld.push(space),
-                Some(_) => scope.not_chosen.push(space),
+                Some(_) => scope.excluded.push(space),
             }
         }
         Ok(scope)
@@ -261,42 +239,66 @@ impl Scope {
         describe_upload(&self.shared, &self.memories, self.erasures)
     }
 
-    /// Lists what a store is about to upload to a cluster, and fails if the user declines.
-    pub fn confirm_upload(&self, is_confirmed: bool) -> Result<()> {
-        self.warn_about_withheld();
+    /// Lists what a store is about to upload to the cluster of `ticket`, and fails if the user
+    /// declines, or cannot be asked although [that is needed](Scope::needs_consent).
+    pub fn confirm_upload(&self, ticket: &Ticket, is_confirmed: bool) -> Result<()> {
+        self.report_withheld();
         let Some(upload) = self.describe_upload() else {
             return Ok(());
         };
         say!("{upload}");
-        if is_interactive(Streams::StdinAndStderr) {
-            say!("to share only some facts with other people, use a ticket from `share` instead");
+        if is_confirmed {
+            return Ok(());
         }
 
-        ensure(
-            is_confirmed || confirm_if_interactive("Upload this?", Streams::StdinAndStderr)?,
-            "nothing was uploaded",
-        )
+        if is_interactive(Streams::StdinAndStderr) {
+            say!("to share only some facts with other people, use a ticket from `share` instead");
+            return ensure(confirm("Upload this?")?, "nothing was uploaded");
+        }
+        let why = "nothing was uploaded, because facts and keys go to another cluster only after a \
+                   yes. If its machines are your own, use --yes. If they are a colleague's, ask for a \
+                   ticket from `share`";
+        require(!self.needs_consent(ticket)?, Code::Usage, why)
     }
 
-    /// Lists the spaces that are not shared, and warns that the filter is not permanent.
-    pub fn warn_about_withheld(&self) {
+    /// Whether facts, even deleted ones, or the keys of shared memories would go to another cluster.
+    pub fn needs_consent(&self, ticket: &Ticket) -> Result<bool> {
+        if self.store.cluster().has_key_family_of(ticket)? {
+            return Ok(false);
+        }
+        if !self.memories.is_empty() {
+            return Ok(true);
+        }
+
+        for status in &self.shared {
+            let space = self.store.existing_space(&status.name)?;
+            let mut ids = space.inspect().ids()?;
+            ids.extend(
+                space
+                    .trash()
+                    .list()?
+                    .into_iter()
+                    .map(|deleted| deleted.pattern.id),
+            );
+            if ids.iter().any(|id| Kind::of_id(id.as_str()).is_some()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Lists the spaces that are not shared.
+    pub fn report_withheld(&self) {
         if !self.paused.is_empty() {
             say!(
                 "paused, and therefore not shared: {}",
                 summarize_spaces(&self.paused)
             );
         }
-        if !self.not_chosen.is_empty() {
+        if !self.excluded.is_empty() {
             say!(
                 "not shared until you run `placement add`: {}",
-                summarize_spaces(&self.not_chosen)
-            );
-        }
-        if !self.withheld.is_empty() {
-            say!(
-                "warning: not shared for now: {}. The running program has not saved its limits, \
-                 so an assistant, or any command that syncs after it, shares these spaces",
-                summarize_spaces(&self.withheld)
+                summarize_spaces(&self.excluded)
             );
         }
     }

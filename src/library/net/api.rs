@@ -15,9 +15,9 @@ use super::settings::{Settings, parse_addresses, parse_peer_address, parse_peer_
 use super::transport::DEFAULT_PORT;
 use crate::keys::{KeyFileUse, Keyring};
 use crate::process::{Joined, NetworkCall, PreparedNetwork};
-use crate::spaces::{SavedSpaces, ServerLimits, SortedNames, SortedSpaces};
-use crate::store::{Cluster, NodeSpaces, SpacePolicy, Ticket};
-use crate::writer::{Error, ErrorKind, ErrorReason, Result};
+use crate::spaces::{NamedBy, ServerLimits};
+use crate::store::{Cluster, Ticket};
+use crate::writer::{Error, ErrorReason, Result};
 
 /// The network settings of a node. By default, it listens on all interfaces, replicates all spaces,
 /// and does not use mDNS. The [limits of the last server](ServerLimits) narrow these defaults.
@@ -45,10 +45,10 @@ pub struct Config {
     pub cluster_key: Option<PathBuf>,
     /// Whether to discover peers on the local network with mDNS.
     pub mdns: bool,
-    /// The spaces to replicate. `None` replicates the spaces from [`Cluster::choose_spaces`], which
-    /// are all spaces of the cluster by default.
-    /// [`Cluster::add_space`], [`Cluster::pause_space`] and [`Cluster::drop_space`] override this,
-    /// also after a restart.
+    /// The only spaces that peers, remotes and exchanges get. The store saves this list in place of
+    /// its last one, for all programs. `None` keeps the [saved list](crate::SavedSpaces::list), and
+    /// a new store replicates all spaces. [`Cluster::add_space`], [`Cluster::pause_space`] and
+    /// [`Cluster::drop_space`] override the list.
     pub spaces: Option<Vec<String>>,
     /// Disables gossip, to test that pulls alone are sufficient.
     #[doc(hidden)]
@@ -62,6 +62,8 @@ enum Start {
     ForCommand,
     WhenNeeded,
     FromSettings,
+    /// Like `FromSettings`, after the store was handed over and opened again.
+    FromSettingsAgain,
     AsServer {
         keeps_limits: bool,
     },
@@ -74,6 +76,10 @@ enum Start {
 impl Start {
     fn is_immediate(self) -> bool {
         matches!(self, Self::Now | Self::ForCommand | Self::AsServer { .. })
+    }
+
+    fn is_from_settings(self) -> bool {
+        matches!(self, Self::FromSettings | Self::FromSettingsAgain)
     }
 
     fn settings(self, config: &Config, zone: Option<String>) -> Result<Settings> {
@@ -99,19 +105,18 @@ impl Start {
             ),
             is_temporary: match self {
                 Self::ForCommand | Self::WhenNeeded => true,
-                Self::FromSettings => config.peers.is_empty(),
+                Self::FromSettings | Self::FromSettingsAgain => config.peers.is_empty(),
                 Self::Now | Self::AsServer { .. } | Self::AsServerAgain { .. } => false,
             },
         };
-        if matches!(
-            self,
-            Self::AsServer { .. } | Self::AsServerAgain { .. } | Self::FromSettings
-        ) {
+        if matches!(self, Self::AsServer { .. } | Self::AsServerAgain { .. })
+            || self.is_from_settings()
+        {
             settings.limits = Some(ServerLimits {
-                spaces: settings.spaces.clone(),
+                spaces: None,
                 listen: config.listen.clone(),
                 // `ConnectionSettings` offer no choice.
-                no_mdns: !config.mdns && self != Self::FromSettings,
+                no_mdns: !config.mdns && !self.is_from_settings(),
             });
         }
         Ok(settings)
@@ -120,16 +125,16 @@ impl Start {
 
 impl Cluster<'_> {
     /// Connects to the cluster, and syncs in the background until the store is closed. Call this
-    /// after each start. A store that has not joined a cluster starts a new one. Has no effect if
-    /// the store is already connected.
+    /// after each start. A store that has not joined a cluster starts a new one. If the store is
+    /// already connected, only [`Config::spaces`] has an effect.
     ///
-    /// Fails with [`ErrorKind::Locked`] if another process has the store
+    /// Fails with [`ErrorKind::Locked`](crate::ErrorKind::Locked) if another process has the store
     /// open.
     pub fn connect(&self, config: Config) -> Result<()> {
         self.start_network(config, None, Start::Now)
     }
 
-    /// Like [`Cluster::connect`], in `zone`, but replaces the [`ServerLimits`] instead of
+    /// Like [`Cluster::connect`], in `zone`, but replaces the saved addresses and mDNS instead of
     /// inheriting them. With `keeps_limits`, only the limits that `config` sets are replaced.
     /// Changes no limit if it fails.
     #[doc(hidden)]
@@ -143,60 +148,8 @@ impl Cluster<'_> {
         self.start_network(config, zone, Start::AsServer { keeps_limits })
     }
 
-    /// Removes the last server's limit on spaces. The node must not have started.
-    #[doc(hidden)]
-    pub fn lift_space_limit(&self) -> Result<()> {
-        let mut saved = self.saved_spaces()?;
-        if saved.limits.spaces.take().is_some() {
-            self.files().save_spaces(&saved)?;
-        }
-        Ok(())
-    }
-
-    /// Replaces [`Config::spaces`] of the node that this process runs, if it runs one.
-    #[doc(hidden)]
-    pub fn reconnect_with_spaces(&self, spaces: &[String]) -> Result<()> {
-        let names = spaces.iter().map(|name| SpaceName::new(name));
-        let names = names.collect::<Result<_, _>>()?;
-        if let Some(network) = self.store.local().and_then(|local| local.network()) {
-            self.store.override_spaces(spaces.to_vec());
-            network.set_spaces(names)?;
-        }
-        Ok(())
-    }
-
-    /// Gathers all that decides which spaces leave this machine. The store need not be connected.
-    #[doc(hidden)]
-    pub fn space_policy(&self) -> Result<SpacePolicy> {
-        let node = match self.space_filter() {
-            Ok(Some(spaces)) => NodeSpaces::Only(SortedNames::new(spaces)),
-            Ok(None) => NodeSpaces::Saved,
-            Err(error) if error.kind() == ErrorKind::NotConnected => NodeSpaces::Saved,
-            Err(error) => return Err(error),
-        };
-        Ok(SpacePolicy {
-            store: self.store.clone(),
-            saved: SortedSpaces::new(self.saved_spaces()?),
-            node,
-            requested: None,
-        })
-    }
-
-    /// Saves the limits of a store that has never been connected. Leaves any other store alone.
-    #[doc(hidden)]
-    pub fn set_first_limits(&self, limits: impl FnOnce() -> Result<ServerLimits>) -> Result<()> {
-        let files = self.files();
-        match files.keyring.directory() {
-            Some(_) if !self.membership().has_used_network() => files.save_spaces(&SavedSpaces {
-                limits: limits()?,
-                ..files.read_spaces()?
-            }),
-            _ => Ok(()),
-        }
-    }
-
     /// Like [`Cluster::connect`], for a command that runs while the store's server is stopped. The
-    /// server's configured peers still count for erasures.
+    /// server's configured peers still count for erasures. [`Config::spaces`] is not saved.
     #[doc(hidden)]
     pub fn connect_for_command(&self, config: Config) -> Result<()> {
         // Right after a store is reopened, `config` must not replace the settings of its node.
@@ -268,34 +221,57 @@ impl Cluster<'_> {
             )));
         }
 
-        let has_peers = start == Start::FromSettings && !config.peers.is_empty();
+        let has_peers = start.is_from_settings() && !config.peers.is_empty();
         let mut files = Files::new(keyring);
         if let Some(path) = config.cluster_key.clone() {
             files.keyring.check_not_shared()?;
             let usage = match start {
-                Start::FromSettings if has_peers => KeyFileUse::Read,
-                Start::FromSettings => KeyFileUse::ReadWrite,
+                _ if has_peers => KeyFileUse::Read,
+                _ if start.is_from_settings() => KeyFileUse::ReadWrite,
                 _ => KeyFileUse::Override,
             };
             files.set_key_file(path, usage);
         }
 
         let mut settings = start.settings(&config, zone.clone())?;
+        let named = settings.spaces.take_if(|_| start != Start::ForCommand);
+        let change_list = |lists: &mut crate::SpaceLists| match (named.clone(), start) {
+            (Some(spaces), Start::FromSettings) => {
+                lists.named = Some((spaces, NamedBy::Configuration));
+            }
+            (Some(spaces), _) => lists.named = Some((spaces, NamedBy::Call)),
+            (None, Start::FromSettings) => {
+                lists.named.take_if(|(_, by)| *by == NamedBy::Configuration);
+            }
+            (None, _) => {}
+        };
+
         let network = local()?.network();
         if let Some(network) = network {
+            // Like the other settings, those of a configuration do not change a running node.
+            if named.is_some() {
+                self.change_lists(change_list)?;
+            }
             if start.is_immediate() {
                 network.listen(settings.is_temporary)?;
             }
-            drop(network);
-            // The running node keeps its settings, and a reconnect must use the same ones.
-            if settings.spaces.is_some()
-                && self
-                    .space_filter()
-                    .is_ok_and(|spaces| spaces != settings.spaces)
-            {
-                tracing::warn!("already connected with other spaces; `Config::spaces` is ignored");
-            }
             return Ok(());
+        }
+
+        let mut previous_lists = None;
+        if named.is_some() || start == Start::FromSettings {
+            local()?.check_writable()?;
+            match files.change_lists(change_list) {
+                // A server must also start on a full disk. It saves the list at its next start.
+                Err(error)
+                    if error.reason() == Some(ErrorReason::DiskFull)
+                        && settings.limits.is_some() =>
+                {
+                    tracing::warn!(%error, "cannot save this node's spaces for other programs");
+                    settings.spaces.clone_from(&named);
+                }
+                result => previous_lists = Some(result?),
+            }
         }
 
         settings.is_offline = !start.is_immediate() && files.keyring.has_left()?;
@@ -306,23 +282,30 @@ impl Cluster<'_> {
         }
 
         // A node that is limited to some spaces does not replicate the names.
-        if matches!(
-            start,
-            Start::Now | Start::AsServer { .. } | Start::FromSettings
-        ) && config.spaces.is_none()
+        let is_server =
+            matches!(start, Start::Now | Start::AsServer { .. }) || start.is_from_settings();
+        if is_server
+            && matches!(files.read_spaces(), Ok(saved) if saved.list().is_none())
+            && settings.spaces.is_none()
         {
             self.record_name(&config.name);
         }
 
         let was_connected = self.membership().has_used_network();
         let local = local()?;
-        let launcher = Launcher::new(&local, files, settings);
-        if start.is_immediate() {
-            launcher.start(&local)?;
+        let launcher = Launcher::new(&local, files.clone(), settings);
+        let started = if start.is_immediate() {
+            launcher.start(&local)
+        } else if has_peers || was_connected {
+            launcher.start_with_key(&local)
         } else {
-            if has_peers || was_connected {
-                launcher.start_with_key(&local)?;
-            }
+            Ok(())
+        };
+        if let (Err(_), Some(previous)) = (&started, previous_lists) {
+            files.change_lists(|lists| *lists = previous)?;
+        }
+        started?;
+        if !start.is_immediate() {
             local.connect_later(launcher);
         }
 
@@ -334,12 +317,18 @@ impl Cluster<'_> {
         let start = match start {
             Start::Now | Start::ForCommand => Start::WhenNeeded,
             Start::AsServer { keeps_limits } => Start::AsServerAgain { keeps_limits },
+            Start::FromSettings => Start::FromSettingsAgain,
             other => other,
         };
-        self.store.after_hand_over(move |store, spaces| {
-            let mut config = config.clone();
-            config.spaces = spaces.or(config.spaces);
-            store.cluster().start_network(config, zone.clone(), start)
+        // By then, another program may have named other spaces.
+        let config = Config {
+            spaces: None,
+            ..config
+        };
+        self.store.after_hand_over(move |store| {
+            store
+                .cluster()
+                .start_network(config.clone(), zone.clone(), start)
         });
         Ok(())
     }
@@ -351,36 +340,6 @@ impl Cluster<'_> {
     /// read. [`Maintenance::verify`](crate::Maintenance::verify) checks the patterns.
     pub fn damaged_files(&self) -> Vec<(PathBuf, Error)> {
         self.files().damaged()
-    }
-
-    /// Saves which spaces the store replicates whenever it is connected without [`Config::spaces`].
-    /// `None` stands for all spaces. The [settings](Cluster::settings) are always included.
-    ///
-    /// The choice also applies to a running node. Only an in-memory store must be connected first.
-    pub fn choose_spaces(&self, spaces: Option<&[SpaceName]>) -> Result<()> {
-        let chosen = spaces.map(<[_]>::to_vec);
-        let is_on_disk = self.store.access().folder().is_some();
-        match self
-            .store
-            .network(&NetworkCall::choose_spaces(chosen.clone()))
-        {
-            Err(error) if error.kind() == ErrorKind::NotConnected && is_on_disk => {
-                let saved = self.saved_spaces()?;
-                self.files().save_spaces(&SavedSpaces { chosen, ..saved })
-            }
-            result => result,
-        }
-    }
-
-    /// Returns `true`: every process that can share a store supports [`Cluster::choose_spaces`].
-    pub fn can_choose_spaces(&self) -> Result<bool> {
-        Ok(true)
-    }
-
-    /// Reads the effects of [`Cluster::choose_spaces`], [`Cluster::add_space`] and
-    /// [`Cluster::pause_space`] from the store's directory. The store need not be connected.
-    pub fn saved_spaces(&self) -> Result<SavedSpaces> {
-        self.files().read_spaces()
     }
 
     /// Returns whether `ticket` has the key that is in the store's directory. The store need not be
@@ -422,7 +381,7 @@ impl Cluster<'_> {
         self.store.network(&NetworkCall::accept_key(key.bytes))
     }
 
-    fn files(&self) -> Files {
+    pub(super) fn files(&self) -> Files {
         Files::new(Keyring::of(self.store.access().folder().as_deref()))
     }
 
@@ -433,10 +392,10 @@ impl Cluster<'_> {
     /// the [erasures](crate::Space::erase) that this store has made in the last 90 days.
     ///
     /// Call [`Cluster::connect`] first to choose the addresses or spaces. Otherwise the store
-    /// connects with the default [`Config`], which shares all spaces, and a later `connect` has no
-    /// effect.
+    /// connects with the default [`Config`], which shares all spaces unless the store has saved a
+    /// list.
     ///
-    /// Fails with [`ErrorKind::Invalid`] if only one of the ticket and
+    /// Fails with [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if only one of the ticket and
     /// the store is a [shared](crate::SharedKey) one. A shared store keeps the key rotations in the
     /// ticket even if no peer can be reached.
     pub fn join(&self, ticket: &Ticket) -> Result<Joined> {
@@ -445,7 +404,7 @@ impl Cluster<'_> {
 
     /// Like [`Cluster::join`], but first leaves the current cluster. The patterns are kept.
     ///
-    /// Fails with [`ErrorKind::Invalid`] if the ticket has another key of the current cluster that
+    /// Fails with [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if the ticket has another key of the current cluster that
     /// is not newer than the store's, because a node that was excluded may hold that key.
     pub fn leave_and_join(&self, ticket: &Ticket) -> Result<Joined> {
         self.join_cluster(ticket, true)

@@ -23,6 +23,7 @@ use super::resolver;
 use super::settings::{Settings, parse_address, parse_addresses};
 use crate::erasure;
 use crate::process::{Decision, Local, Network, NetworkCall, decode};
+use crate::spaces::SavedSpaces;
 use crate::writer::{Error, ErrorKind, Result, Writer, lock};
 
 /// The driver answers most requests at once, unless the machine is overloaded.
@@ -39,7 +40,7 @@ pub struct Handle {
     store: Weak<Local>,
     writer: Writer,
     files: Files,
-    settings: Mutex<Settings>,
+    settings: Settings,
     awaits_first_sync: Arc<AtomicBool>,
 }
 
@@ -66,7 +67,7 @@ impl Handle {
             store,
             writer,
             files,
-            settings: Mutex::new(settings),
+            settings,
             awaits_first_sync: Arc::default(),
         };
         *lock(&handle.driver) = handle.spawn(is_offline)?;
@@ -76,7 +77,7 @@ impl Handle {
     fn spawn(&self, is_offline: bool) -> Result<DriverThread> {
         let (sender, requests) = unbounded_channel();
         let (ready, started) = mpsc::sync_channel(1);
-        let mut settings = lock(&self.settings).clone();
+        let mut settings = self.settings.clone();
         settings.is_offline = is_offline;
         if is_offline {
             settings.peers.clear();
@@ -154,7 +155,7 @@ impl Handle {
 
         let was_offline = self.set_offline(false)?;
         let result = self.dispatch(call);
-        let is_temporary = lock(&self.settings).is_temporary;
+        let is_temporary = self.settings.is_temporary;
         if was_offline && self.files.keyring.has_left()?
             || result.is_err() && is_temporary && self.files.is_private()
         {
@@ -257,7 +258,7 @@ impl Handle {
             NetworkCall::AddSpace(space) => {
                 self.request(Request::Command(Command::AddSpace(space)), STORE_TIMEOUT)
             }
-            NetworkCall::ChooseSpaces(chosen) => command(Command::ChooseSpaces(chosen)),
+            NetworkCall::SetLists(lists) => command(Command::SetLists(lists)),
             NetworkCall::PauseSpace(space) => command(Command::PauseSpace(space)),
             NetworkCall::DropSpace(space, timeout) => {
                 let drop = Request::Command(Command::DropSpace(space, timeout));
@@ -324,11 +325,8 @@ impl Network for Handle {
         Ok(())
     }
 
-    fn set_spaces(&self, spaces: Vec<SpaceName>) -> Result<()> {
-        let mut driver = lock(&self.driver);
-        lock(&self.settings).spaces = Some(spaces);
-        let is_offline = driver.is_offline;
-        self.restart(&mut driver, is_offline).map(drop)
+    fn saved_spaces(&self) -> Result<SavedSpaces> {
+        self.files.read_spaces()
     }
 
     fn call(&self, call: NetworkCall) -> Result<Vec<u8>> {

@@ -4,14 +4,12 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::Duration;
 
-use consilience_crdt::model::SpaceName;
-
 use super::error::cannot_start;
 use super::handle::Handle;
 use super::persist::Files;
 use super::settings::Settings;
 use crate::process::{Local, PreparedNetwork};
-use crate::spaces::Channel;
+use crate::spaces::SavedSpaces;
 use crate::writer::{Error, ErrorReason, Result, lock};
 
 /// How often a node without a key looks at its key file, which costs a few small reads.
@@ -91,14 +89,8 @@ impl PreparedNetwork for Launcher {
         })
     }
 
-    fn spaces(&self) -> Option<&[SpaceName]> {
-        self.settings.spaces.as_deref()
-    }
-
-    fn selects(&self, space: &SpaceName) -> Result<bool> {
-        let mut saved = self.files.read_spaces()?;
-        saved.limits = self.settings.limits_after(&saved.limits);
-        Ok(saved.selects(space, Channel::Peers, self.spaces()))
+    fn saved_spaces(&self) -> Result<SavedSpaces> {
+        self.files.read_spaces()
     }
 
     fn has_peers(&self) -> bool {

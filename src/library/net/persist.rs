@@ -15,11 +15,8 @@ use super::proto::Saved;
 use crate::directory::PrivateFile;
 use crate::keys::{KeyFileUse, Keyring, Membership, NETWORK_KEY, PEERS, record_exchange};
 use crate::process::Admission;
-use crate::spaces::SavedSpaces;
+use crate::spaces::{SPACES_FILE, SavedSpaces, SpaceLists};
 use crate::writer::{Error, Result};
-
-/// The file that holds [`Saved::spaces`].
-const SPACES: &str = "spaces.json";
 
 /// The spaces that the node shares, and the peers that may have them.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -30,7 +27,7 @@ struct Policy {
     spaces: SavedSpaces,
 }
 
-/// The content of [`PEERS`] or [`SPACES`].
+/// The content of [`PEERS`] or [`SPACES_FILE`].
 #[derive(Serialize, Deserialize)]
 struct WithPolicy<T> {
     #[serde(flatten)]
@@ -95,7 +92,7 @@ impl Contents {
             (None, Some(other)) => spaces.paused.extend(other.spaces.paused.iter().cloned()),
             _ => {}
         }
-        Ok(spaces)
+        Ok(spaces.upgraded())
     }
 
     /// Returns the policy with these values, under a new revision if they have changed.
@@ -134,7 +131,7 @@ impl Files {
         Self {
             identity: file(NETWORK_KEY),
             peers: file(PEERS),
-            spaces: file(SPACES),
+            spaces: file(SPACES_FILE),
             keyring,
         }
     }
@@ -274,6 +271,19 @@ impl Files {
 
     pub fn save_spaces(&self, spaces: &SavedSpaces) -> Result<()> {
         self.replace_spaces(spaces, &mut self.contents())
+    }
+
+    /// Changes the lists of a store whose node is not running, and returns the previous ones.
+    pub fn change_lists(&self, change: impl FnOnce(&mut SpaceLists)) -> Result<SpaceLists> {
+        let mut saved = self.read_spaces()?;
+        let previous = saved.lists();
+        let mut lists = previous.clone();
+        change(&mut lists);
+        if lists != previous {
+            saved.set_lists(lists);
+            self.save_spaces(&saved)?;
+        }
+        Ok(previous)
     }
 
     fn replace_spaces(&self, spaces: &SavedSpaces, contents: &mut Contents) -> Result<()> {

@@ -26,13 +26,14 @@ pub struct Settings {
     /// node only stands in for a server that is stopped.
     pub keeps_saved_peers: bool,
     pub mdns: bool,
+    /// Replaces the saved list for this node alone.
     pub spaces: Option<Vec<SpaceName>>,
     pub no_gossip: bool,
     /// Replaces the saved zone.
     pub zone: Option<String>,
     /// Whether the node neither listens nor dials `peers`, because it has left its cluster.
     pub is_offline: bool,
-    /// The limits that a server saves for other programs. `None` inherits the saved ones.
+    /// The addresses and the choice of mDNS that a server saves for other programs. `None` inherits the saved ones.
     pub limits: Option<ServerLimits>,
     /// Whether a server keeps each saved limit that `limits` leaves open.
     pub keeps_limits: bool,
@@ -45,7 +46,10 @@ impl Settings {
     pub fn limits_after(&self, saved: &ServerLimits) -> ServerLimits {
         match &self.limits {
             Some(own) if self.keeps_limits => own.or(saved),
-            Some(own) => own.clone(),
+            Some(own) => ServerLimits {
+                spaces: saved.spaces.clone(),
+                ..own.clone()
+            },
             None => saved.clone(),
         }
     }

@@ -19,6 +19,7 @@ use crate::deletion::{Eraser, RecentTombstones, Retractor, record_survivors};
 use crate::directory::{StoreDir, read_only, replace_file};
 use crate::keys::{FamilyKey, Keyring, Membership, NETWORK_KEY, SharedKey};
 use crate::search::Search;
+use crate::spaces::SavedSpaces;
 use crate::storage::{Files, LogDirectory, MemoryIndex, TemporaryFiles};
 use crate::writer::{Erasure, Error, ErrorKind, Identity, IndexSource, Own, Result, Writer, lock};
 
@@ -26,10 +27,8 @@ use crate::writer::{Erasure, Error, ErrorKind, Identity, IndexSource, Own, Resul
 pub trait PreparedNetwork: Send + Sync {
     /// Starts the network unless it is already running.
     fn start(&self, local: &Local) -> Result<()>;
-    /// The spaces that the network will replicate, or `None` for all.
-    fn spaces(&self) -> Option<&[SpaceName]>;
-    /// Whether the network will replicate `space`, by its settings and the saved placement.
-    fn selects(&self, space: &SpaceName) -> Result<bool>;
+    /// Reads the spaces that the network will replicate.
+    fn saved_spaces(&self) -> Result<SavedSpaces>;
     /// Whether the settings name any peers.
     fn has_peers(&self) -> bool;
     /// Whether the settings name peers, with none of which the store has ever synced.
@@ -428,6 +427,16 @@ impl Local {
         lock(&self.prepared_network).is_some()
     }
 
+    /// The saved spaces of the network, if it is running or prepared.
+    #[cfg(feature = "net")]
+    pub fn saved_spaces(&self) -> Option<Result<SavedSpaces>> {
+        let prepared = lock(&self.prepared_network).clone();
+        match self.network() {
+            Some(network) => Some(network.saved_spaces()),
+            None => Some(prepared?.saved_spaces()),
+        }
+    }
+
     /// Cancels all waits for changes or peers. The returned receiver disconnects once the store is
     /// closed.
     pub fn stop(&self) -> Receiver<()> {
@@ -506,11 +515,14 @@ impl Local {
                 // The settings stay in place, so that a retry after a failure uses them too.
                 _ if call.enters_cluster() => prepared.start(self)?,
                 NetworkCall::KeepsLocal(space) => {
-                    let is_local = prepared.has_peers() && !prepared.selects(&space)?;
+                    let is_local =
+                        prepared.has_peers() && !prepared.saved_spaces()?.includes(&space);
                     return Ok(consilience_crdt::model::codec::encode(&is_local));
                 }
                 NetworkCall::SpaceFilter => {
-                    return Ok(consilience_crdt::model::codec::encode(&prepared.spaces()));
+                    return Ok(consilience_crdt::model::codec::encode(
+                        &prepared.saved_spaces()?.list(),
+                    ));
                 }
                 _ => {}
             }

@@ -19,6 +19,7 @@ use consilience_crdt::model::SpaceName;
 use super::request::Effect::{self, Control, Read};
 use super::request::{LONG, SHORT, call_enum};
 use crate::keys::SharedKey;
+use crate::spaces::SpaceLists;
 use crate::writer::{Error, ErrorKind, Result};
 
 pub trait Network: Send + Sync {
@@ -28,9 +29,9 @@ pub trait Network: Send + Sync {
     /// `is_temporary`, the store is a member of its cluster from then on.
     #[cfg(feature = "net")]
     fn listen(&self, is_temporary: bool) -> Result<()>;
-    /// Restarts the node with another `Config::spaces`.
+    /// Reads the saved spaces, which for an in-memory store only the node has.
     #[cfg(feature = "net")]
-    fn set_spaces(&self, spaces: Vec<SpaceName>) -> Result<()>;
+    fn saved_spaces(&self) -> Result<crate::spaces::SavedSpaces>;
     /// Executes a call and returns the encoded response.
     fn call(&self, call: NetworkCall) -> Result<Vec<u8>>;
 }
@@ -98,7 +99,7 @@ network_calls! {
     drop_space = DropSpace(space: SpaceName, wait: Duration) -> (), Control, LONG;
     /// Merges a key into that of a shared store. Also works while the network is not running.
     merge_shared_key = MergeSharedKey(key: SharedKey) -> (), Control, SHORT;
-    choose_spaces = ChooseSpaces(spaces: Option<Vec<SpaceName>>) -> (), Control, SHORT;
+    set_lists = SetLists(lists: SpaceLists) -> (), Control, SHORT;
     /// Like `Join`, without connecting to the issuer of the ticket.
     join_offline = JoinOffline(ticket: String, replace: bool) -> (), Control, SHORT;
     /// Asks what is wrong with the connection settings, if anything. Needs no running network.

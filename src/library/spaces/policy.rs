@@ -1,7 +1,9 @@
 //! Decides which spaces may leave this machine.
 //!
-//! `SavedSpaces::excludes` is the rule. The network applies it directly, and everything else
-//! through `SpacePolicy`, which gathers its inputs. Tombstones follow their space.
+//! A store has one list of spaces, which peers, remotes and exchanges all follow: the one that a
+//! program or a command has named last, or else the one chosen for a join. Added spaces extend the
+//! list, and paused ones leave it. `SavedSpaces::excludes` is that rule. The network applies it
+//! directly, and everything else through `SpacePolicy`. Tombstones follow their space.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,21 +13,20 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::list_spaces;
 
-/// A way in which a space leaves this machine: see [`SavedSpaces::allows`].
+/// A way in which a space leaves this machine. All channels follow the saved settings, and differ
+/// only in what it means to name spaces: see [`SavedSpaces::allows`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Channel {
-    /// The network. The named spaces are `Config::spaces`, which replace the saved choice and
-    /// the limits of the last server.
+    /// The network. The named spaces replace the saved list.
     Peers,
-    /// A saved remote. The named spaces are those of the running node, which narrow the saved
-    /// choice and the limits of the last server.
+    /// A saved remote. The named spaces narrow the saved list.
     Remote,
-    /// A folder that is not saved. It gets exactly the named spaces, and ignores pauses.
+    /// A folder that is not saved. It gets exactly the named spaces, even paused ones.
     Exchange,
 }
 
-/// Why a space is not sent through a [`Channel`]. It is displayed as a few words.
+/// Why a space does not leave this machine. It is displayed as a few words.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Withheld {
@@ -35,12 +36,8 @@ pub enum Withheld {
     Dropped,
     /// It is among [`SavedSpaces::paused`].
     Paused,
-    /// It is not among [`SavedSpaces::chosen`].
-    NotChosen,
-    /// It is not among [`ServerLimits::spaces`].
-    ServerLimit,
-    /// Only the options of the running node or of the command exclude it, and they are not saved.
-    NotNamed,
+    /// It is not on the store's [list](SavedSpaces::list).
+    Excluded,
 }
 
 impl fmt::Display for Withheld {
@@ -49,9 +46,7 @@ impl fmt::Display for Withheld {
             Self::Local => "local",
             Self::Dropped => "dropped",
             Self::Paused => "paused",
-            Self::NotChosen => "excluded by join",
-            Self::ServerLimit => "excluded by the server's limits",
-            Self::NotNamed => "excluded by the running program",
+            Self::Excluded => "excluded",
         })
     }
 }
@@ -62,25 +57,49 @@ impl fmt::Display for Withheld {
 #[serde(default)]
 #[non_exhaustive]
 pub struct SavedSpaces {
-    /// Takes the place of `Config::spaces` where that is `None`. `None` stands for all spaces.
+    /// The spaces that were chosen for a join, which apply unless [`ServerLimits::spaces`] has
+    /// replaced them. `None` stands for all spaces.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub chosen: Option<Vec<SpaceName>>,
-    /// Replicated, even if they are neither chosen nor configured.
+    /// Replicated, even if they are not on the list.
     pub added: BTreeSet<SpaceName>,
     /// Kept in the store, but not replicated.
     pub paused: BTreeSet<SpaceName>,
     /// The limits of the last server that ran the node.
     #[serde(skip_serializing_if = "ServerLimits::is_empty")]
     pub limits: ServerLimits,
+    /// Where `limits.spaces` comes from. A file from before format 5 does not say.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) named_by: Option<NamedBy>,
 }
 
-/// The settings with which `consilience serve` or a `Host` has last limited a store's node. Other
-/// programs inherit each of them that their own `Config` leaves open.
+/// What has named the spaces of a list.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NamedBy {
+    /// A command or a call, whose list stays until another one replaces or lifts it.
+    Call,
+    /// A server's configuration, whose list also ends when it is deleted there.
+    Configuration,
+}
+
+/// The lists of a store, without its added and paused spaces.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct SpaceLists {
+    /// See [`SavedSpaces::chosen`].
+    pub chosen: Option<Vec<SpaceName>>,
+    /// See [`ServerLimits::spaces`].
+    pub named: Option<(Vec<SpaceName>, NamedBy)>,
+}
+
+/// The limits of a store's node. Programs inherit each of them that their own `Config` leaves open.
+/// Only `consilience serve` and a `Host` save addresses and mDNS.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct ServerLimits {
-    /// Narrows [`SavedSpaces::chosen`] for peers and remotes. `None` stands for all spaces.
+    /// The spaces that a program or a command has named last. They replace
+    /// [`SavedSpaces::chosen`], which applies if this is `None`.
     pub spaces: Option<Vec<SpaceName>>,
     /// The addresses to listen on. Empty for all interfaces.
     pub listen: Vec<String>,
@@ -94,7 +113,7 @@ impl ServerLimits {
         *self == Self::default()
     }
 
-    /// Returns these limits, and the `saved` ones wherever these leave a setting open.
+    /// Returns these addresses and this choice of mDNS, or the `saved` ones if they are left open.
     pub(crate) fn or(&self, saved: &Self) -> Self {
         let listen = if self.listen.is_empty() {
             &saved.listen
@@ -102,7 +121,7 @@ impl ServerLimits {
             &self.listen
         };
         Self {
-            spaces: self.spaces.clone().or_else(|| saved.spaces.clone()),
+            spaces: saved.spaces.clone(),
             listen: listen.clone(),
             no_mdns: self.no_mdns || saved.no_mdns,
         }
@@ -155,15 +174,42 @@ impl SavedSpaces {
     }
 
     /// Returns whether [`SavedSpaces::allows`] holds for every space that is not local.
-    pub fn allows_all(&self, channel: Channel, named: Option<&[SpaceName]>) -> bool {
-        let is_limited = named.is_some()
-            || self.chosen.is_some()
-            || channel != Channel::Exchange && self.limits.spaces.is_some();
-        !is_limited
-            && self
-                .paused
-                .iter()
-                .all(|space| self.selects(space, channel, None))
+    pub fn allows_all(&self, _channel: Channel, named: Option<&[SpaceName]>) -> bool {
+        named.is_none() && self.list().is_none() && self.paused.is_empty()
+    }
+
+    /// Returns the spaces to which the store is limited, before additions and pauses. `None` stands
+    /// for all spaces.
+    ///
+    /// A store with a list also keeps its [settings](crate::Cluster::settings), which hold the keys
+    /// of its shared memories.
+    pub fn list(&self) -> Option<&[SpaceName]> {
+        self.limits.spaces.as_deref().or(self.chosen.as_deref())
+    }
+
+    pub(crate) fn lists(&self) -> SpaceLists {
+        let named_by = self.named_by.unwrap_or(NamedBy::Call);
+        SpaceLists {
+            chosen: self.chosen.clone(),
+            named: self.limits.spaces.clone().map(|spaces| (spaces, named_by)),
+        }
+    }
+
+    pub(crate) fn set_lists(&mut self, lists: SpaceLists) {
+        self.chosen = lists.chosen;
+        (self.limits.spaces, self.named_by) = lists.named.unzip();
+    }
+
+    /// Converts a file without `named_by`, in which both lists apply.
+    #[must_use]
+    pub(crate) fn upgraded(mut self) -> Self {
+        if let (None, Some(chosen), Some(named)) =
+            (self.named_by, &self.chosen, &mut self.limits.spaces)
+        {
+            let chosen = BTreeSet::from_iter(chosen);
+            named.retain(|space| chosen.contains(space));
+        }
+        self
     }
 
     /// Returns whether a node without `Config::spaces` selects `space`.
@@ -181,7 +227,7 @@ impl SavedSpaces {
         self.excludes(space, channel, named).is_none()
     }
 
-    /// Returns why `space` is not selected. A saved reason goes first, because it lasts longer.
+    /// Returns why `space` is not selected.
     pub(crate) fn excludes(
         &self,
         space: &SpaceName,
@@ -199,28 +245,15 @@ impl SavedSpaces {
         named: Option<&[SpaceName]>,
         is_in: impl Fn(&[SpaceName]) -> bool,
     ) -> Option<Withheld> {
-        let omits = |list: Option<&[SpaceName]>| list.is_some_and(|list| !is_in(list));
-        let is_exchange = channel == Channel::Exchange;
-        if self.paused.contains(space) && !is_exchange {
-            return Some(Withheld::Paused);
-        }
-
         let is_added = self.added.contains(space);
-        let saved = if is_added {
-            None
-        } else if omits(self.chosen.as_deref()) {
-            Some(Withheld::NotChosen)
-        } else if omits(self.limits.spaces.as_deref()) && !is_exchange {
-            Some(Withheld::ServerLimit)
-        } else {
-            None
+        let is_selected = match (channel, named.map(&is_in)) {
+            (Channel::Exchange, Some(true)) => true,
+            _ if self.paused.contains(space) => return Some(Withheld::Paused),
+            (Channel::Peers, Some(is_named)) => is_named || is_added,
+            (_, Some(false)) => false,
+            _ => is_added || self.list().is_none_or(is_in),
         };
-        match channel {
-            Channel::Peers if is_added => None,
-            _ if omits(named) => saved.or(Some(Withheld::NotNamed)),
-            Channel::Peers | Channel::Exchange if named.is_some() => None,
-            _ => saved,
-        }
+        (!is_selected).then_some(Withheld::Excluded)
     }
 }
 
@@ -247,9 +280,8 @@ impl SortedSpaces {
         Self(saved)
     }
 
-    /// Replaces [`SavedSpaces::chosen`].
-    pub fn choose(&mut self, spaces: Vec<SpaceName>) {
-        self.0.chosen = Some(SortedNames::new(spaces).0);
+    pub fn saved(&self) -> &SavedSpaces {
+        &self.0
     }
 
     /// See [`SavedSpaces::excludes`].
@@ -262,11 +294,5 @@ impl SortedSpaces {
         let named = named.map(|names| names.0.as_slice());
         let is_in = |list: &[SpaceName]| list.binary_search(space).is_ok();
         self.0.excludes_by(space, channel, named, is_in)
-    }
-
-    /// See [`SavedSpaces::allows_all`].
-    pub fn allows_all(&self, channel: Channel, named: Option<&SortedNames>) -> bool {
-        let named = named.map(|names| names.0.as_slice());
-        self.0.allows_all(channel, named)
     }
 }

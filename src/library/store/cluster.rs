@@ -119,14 +119,18 @@ impl Cluster<'_> {
             .network(&NetworkCall::add_space(SpaceName::new(space)?))
     }
 
-    /// Stops replicating a space over the network, until [`Cluster::add_space`] is called. The
+    /// Stops sending a space to peers and remotes, until [`Cluster::add_space`] is called. The
     /// space stays readable and writable. The setting is persistent, and overrides
     /// `Config::spaces`.
     ///
-    /// Fails with [`ErrorKind::NotFound`] if the space does not exist.
+    /// Fails with [`ErrorKind::NotFound`] if the space does not exist. Only an in-memory store must
+    /// be connected first.
     pub fn pause_space(&self, space: &str) -> Result<()> {
-        self.store
-            .network(&NetworkCall::pause_space(SpaceName::new(space)?))
+        let space = SpaceName::new(space)?;
+        let paused = self.store.network(&NetworkCall::pause_space(space.clone()));
+        #[cfg(feature = "net")]
+        let paused = paused.or_else(|error| self.pause_offline(space, error));
+        paused
     }
 
     /// Deletes this node's replica of a space, once another node has all of its data. Nothing is
@@ -208,7 +212,7 @@ impl Cluster<'_> {
     /// Returns a hidden space for the application's own settings, and creates it if necessary. The
     /// store need not be connected.
     ///
-    /// All nodes replicate this space, unless `Config::spaces` limits them. It is not listed by
+    /// All nodes replicate this space, unless they are limited to a list of spaces. It is not listed by
     /// [`Store::spaces`] or [`Store::status`], and [`Store::dump`] leaves it out.
     pub fn settings(&self) -> Result<Space> {
         self.store.space(SpaceName::settings())

@@ -77,7 +77,7 @@ impl fmt::Debug for Store {
     }
 }
 
-type OpenCallback = Arc<dyn Fn(&Store, Option<Vec<String>>) -> Result<()> + Send + Sync>;
+type OpenCallback = Arc<dyn Fn(&Store) -> Result<()> + Send + Sync>;
 
 impl Store {
     /// Creates an empty in-memory store. Its contents are lost when it is closed.
@@ -183,28 +183,16 @@ impl Store {
     /// Connects with the settings that this handle had before it handed the store over, if any.
     pub(crate) fn reconnect(&self) -> Result<()> {
         let on_reopen = lock(&self.0.on_reopen).clone();
-        on_reopen.map_or(Ok(()), |connect| connect(self, None))
+        on_reopen.map_or(Ok(()), |connect| connect(self))
     }
 
     /// Registers how to connect whenever this process reopens the store after handing it over.
-    /// `connect` gets the spaces from [`Store::override_spaces`].
     #[cfg(feature = "net")]
     pub(crate) fn after_hand_over(
         &self,
-        connect: impl Fn(&Self, Option<Vec<String>>) -> Result<()> + Send + Sync + 'static,
+        connect: impl Fn(&Self) -> Result<()> + Send + Sync + 'static,
     ) {
         *lock(&self.0.on_reopen) = Some(Arc::new(connect));
-    }
-
-    /// Replaces the spaces with which the store connects after a handover.
-    #[cfg(feature = "net")]
-    pub(crate) fn override_spaces(&self, spaces: Vec<String>) {
-        let mut on_reopen = lock(&self.0.on_reopen);
-        if let Some(connect) = on_reopen.take() {
-            *on_reopen = Some(Arc::new(move |store, newer| {
-                connect(store, newer.or_else(|| Some(spaces.clone())))
-            }));
-        }
     }
 
     /// Returns `true` if this handle forwards its calls to another process that has the store open.

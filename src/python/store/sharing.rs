@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use consilience::{Channel, Store, Ticket};
+use consilience::{Store, Ticket};
 use consilience_memory::Result;
 use consilience_memory::home::Home;
 use consilience_memory::remotes::{Location, Report};
@@ -60,9 +60,12 @@ pub fn log_upload(store: &Store, ticket: &Ticket, memories: &[String]) -> Result
 
     let policy = cluster.space_policy()?;
     let mut spaces = store.status_without_roots()?.spaces;
-    spaces.retain(|space| {
-        space.events > 0 && policy.withholds(&space.name, Channel::Peers).is_none()
-    });
+    spaces.retain(|space| space.events > 0 && policy.withholds(&space.name).is_none());
+    let memories = if policy.sends_settings() {
+        memories
+    } else {
+        &[]
+    };
     if let Some(content) = describe_upload(&spaces, memories, None) {
         tracing::warn!("joining uploads to every node of the cluster: {content}");
     }

@@ -133,7 +133,10 @@ fn remotes_leave_out_paused_spaces_and_follow_the_options_of_a_running_node() {
         served.kill();
         // Unlike a server, this lifts the limit without syncing.
         let store = consilience::Store::open(&laptop.store).unwrap();
-        store.cluster().lift_space_limit().unwrap();
+        store
+            .cluster()
+            .change_lists(|lists| lists.named = None)
+            .unwrap();
         laptop.remotes()[1]["unsent_changes"].take()
     };
     let folder = tempfile::tempdir().unwrap();

@@ -10,7 +10,6 @@ use std::io::{self, Write};
 use std::net::Ipv4Addr;
 use std::sync::mpsc::channel;
 
-use consilience::Store;
 use consilience_memory::home::RunOptions;
 use consilience_memory::support::files::creating_in;
 use consilience_memory::support::system::host_name;
@@ -19,7 +18,6 @@ use serde_json::json;
 
 use crate::failure::{Code, Result, require};
 use crate::node::home;
-use crate::node::scope::{Filter, narrowed_spaces};
 use crate::options::Cli;
 use crate::stores::source::{named_space, open_or_create, space_of_assistant};
 use crate::ui::output::Stdout;
@@ -34,8 +32,8 @@ pub struct Open {
     /// Only print the URL. Otherwise the browser in `$BROWSER`, or the default one, is started
     #[arg(long)]
     no_browser: bool,
-    /// After taking over from a server that was limited to some spaces, drop that limit for good,
-    /// unless --space is given
+    /// Forget the saved list of spaces, and return to that of `join`, if any. Has no effect with
+    /// --space, or until this process has the store open
     #[arg(long)]
     sync: bool,
 }
@@ -65,7 +63,6 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     settings.shared = home.served_memories();
     let server = Server::start(&store, cli.store()?, &host_name(), settings)?;
     let mut services = RunOptions::default();
-    services.spaces = spaces_to_sync(&store, options, cli)?;
     services.lifts_space_limit = options.sync && cli.space.is_none();
     services.prepares_search = true;
     home.run(services)?;
@@ -91,18 +88,4 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     // Close explicitly, because a background thread may hold a handle to the store.
     home.close();
     Ok(())
-}
-
-/// Returns the spaces that `--space` or else the options of the running node select.
-/// `None` stands for the store's saved settings.
-fn spaces_to_sync(store: &Store, options: &Open, cli: &Cli) -> Result<Option<Vec<String>>> {
-    if cli.space.is_some() || options.sync {
-        return narrowed_spaces(store, cli);
-    }
-    if matches!(store.cluster().saved_spaces(), Ok(saved) if saved.limits.spaces.is_some()) {
-        return Ok(None);
-    }
-    // A program that connects with `Config::spaces` saves no limits.
-    let running = Filter::of_running_node(store).ok().flatten();
-    Ok(running.and_then(|filter| filter.to_config()))
 }

@@ -124,9 +124,6 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
             "CONSILIENCE_SPACE applies to imports, but is not written to the entries: use --space"
         );
     }
-    if joins_cluster && cli.space.is_some() {
-        say!("warning: --space does not limit --join, which shares every space of the store");
-    }
     if joins_cluster && !imports.is_empty() {
         say!("joining uploads the imported facts to the other machines of the cluster");
     }
@@ -135,12 +132,14 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
         Some(ticket) => join::describe_upload(ticket, cli)?,
         None => None,
     };
-    if let Some(upload) = &upload {
+    if let Some((upload, _)) = &upload {
         say!("{upload}");
     }
-    // Like `join`, an upload alone needs confirmation only in a terminal.
+    // Like `join`, an upload without facts or keys needs confirmation only in a terminal.
     let is_terminal = is_interactive(Streams::StdinAndStderr);
-    let must_ask = !options.yes && (has_changes || (upload.is_some() && is_terminal));
+    let must_confirm_upload = joins_cluster && !imports.is_empty()
+        || matches!(upload, Some((_, needs_consent)) if needs_consent || is_terminal);
+    let must_ask = !options.yes && (has_changes || must_confirm_upload);
     ensure(
         !must_ask || confirm("Apply these changes?")?,
         "nothing was changed",

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use consilience::{
-    Admission, Decision, ErrorKind, Membership, PeerId, PlacementState, Store, list_spaces,
+    Admission, Decision, ErrorKind, Membership, NamedBy, PeerId, PlacementState, Store, list_spaces,
 };
 use consilience_memory::home::Home;
 use consilience_memory::remotes::Location;
@@ -22,7 +22,7 @@ use crate::node::{home, remotes, ticket};
 use crate::options::{Cli, ClusterKey};
 use crate::stores::shared;
 use crate::stores::source::{OTHER_PROCESS_TIMEOUT, open, report_local_spaces, retry};
-use crate::ui::terminal::{Streams, confirm_if_interactive, say, warn_about_options};
+use crate::ui::terminal::{Streams, confirm_if_interactive, say};
 
 pub fn invite(
     address: &[String],
@@ -38,12 +38,18 @@ pub fn invite(
 
     let requested = selection.filter(cli)?;
     let store = open(cli)?;
-    let running = Filter::of_running_node(&store)?;
-    let filter = running.as_ref().unwrap_or(&Filter::All);
-    let scope = Scope::of_peers(&store)?;
-    if running.is_some() {
-        refuse_other_spaces(selection, &requested, filter, &scope, &store, cli)?;
+    let is_running = store.cluster().peer_id().is_ok();
+    if is_running {
+        refuse_other_spaces(selection, &requested, &store, cli)?;
     }
+
+    // The list must be in force before any peer can use the ticket.
+    if let (Filter::Only(spaces), false) = (&requested, is_running) {
+        let named = Some((spaces.clone(), NamedBy::Call));
+        store.cluster().change_lists(|lists| lists.named = named)?;
+    }
+    let filter = &Filter::of_store(&store)?;
+    let scope = Scope::of_peers(&store)?;
 
     let home = home::with_key(&store, key, cli)?;
     let ticket = home.invite(address, rotate)?;
@@ -60,12 +66,7 @@ pub fn invite(
     say!("the ticket contains the cluster key: treat it like a password");
     describe_ticket(&store, filter, &scope)?;
     report_inherited_limits(&store, cli);
-    let serve = selection.serve_arguments(cli) + keep_limits(&store);
-    if !matches!(filter, Filter::Only(_)) {
-        let reason =
-            format!("a ticket covers the whole store. Only `{serve}` limits what is shared");
-        warn_about_options(selection.option_id(cli), &reason);
-    }
+    let serve = serve_again(&store);
     if rotate {
         say!("all other nodes must rejoin with `join --replace`");
         for name in &scope.memories {
@@ -109,22 +110,22 @@ pub fn refuse_for_shared_memory(
 fn refuse_other_spaces(
     selection: &SpaceOptions,
     requested: &Filter,
-    running: &Filter,
-    scope: &Scope,
     store: &Store,
     cli: &Cli,
 ) -> Result<()> {
     let Filter::Only(spaces) = requested else {
         return Ok(());
     };
-    let mut others = match running {
-        Filter::Only(spaces) => spaces.iter().collect_vec(),
-        Filter::All => scope.shared.iter().map(|shared| &shared.name).collect(),
+    let others = match Filter::of_store(store)? {
+        Filter::All => "all".to_owned(),
+        Filter::Only(mut others) => {
+            others.retain(|other| !spaces.contains(other));
+            if others.is_empty() {
+                return Ok(());
+            }
+            list_spaces(&others)
+        }
     };
-    others.retain(|other| !spaces.contains(other) && !other.is_local());
-    if others.is_empty() {
-        return Ok(());
-    }
 
     let problem = match spaces.as_slice() {
         [] => String::new(),
@@ -133,10 +134,8 @@ fn refuse_other_spaces(
     };
     let message = format!(
         "a ticket covers the whole store{problem}, and the running node replicates other spaces: \
-         {}. To share less, use a separate store, run `{}`, or restart the node with `{}`. To \
+         {others}. To share less, use a separate store, or restart the node with `{}`. To \
          share everything, omit --{}",
-        list_spaces(&others),
-        cli.hint("placement pause SPACE"),
         cli.hint(&(selection.serve_arguments(cli) + keep_limits(store))),
         selection
             .option_id(cli)
@@ -182,7 +181,7 @@ fn describe_ticket(store: &Store, filter: &Filter, scope: &Scope) -> Result<()> 
             scope.memories.join(", ")
         );
     }
-    scope.warn_about_withheld();
+    scope.report_withheld();
 
     if matches!(filter, Filter::Only(_)) && !store.cluster().peers()?.is_empty() {
         say!(

@@ -7,11 +7,10 @@ use std::sync::Arc;
 
 use consilience::exchange::{Exchanged, adopt_key, is_other_key};
 use consilience::platform::with_owner;
-use consilience::{Channel, SpaceName, Store, Withheld};
+use consilience::{Store, Ticket};
 use consilience_memory::remotes::{BackgroundSync, Remotes, UnsavedFolder};
 use consilience_memory::sharing::{PERSONAL, SharedMemories};
 use consilience_memory::support::text::{bytes, quoted};
-use itertools::Itertools;
 use serde_json::json;
 
 use crate::failure::{Code, Context, Failure, Result, ensure};
@@ -44,10 +43,12 @@ pub fn exchange(options: &Exchange, cli: &Cli) -> Result<()> {
     let store = open_or_create(cli)?;
     if let Some(key) = &options.key {
         if is_key_of_other_cluster(key, cli.store()?) {
-            let space = cli.space.as_deref().map(SpaceName::new).transpose();
-            let policy = store.cluster().space_policy()?;
-            let policy = policy.requesting(space.map_err(consilience::Error::from)?);
-            Scope::new(&store, &policy, Channel::Exchange)?.confirm_upload(options.yes)?;
+            let policy = store
+                .cluster()
+                .space_policy()?
+                .exchanging(cli.space.clone());
+            let ticket = Ticket::from_key_file(key)?;
+            Scope::new(&store, &policy)?.confirm_upload(&ticket, options.yes)?;
         }
         adopt_key(cli.store()?, key)?;
         if is_key_of_other_cluster(key, cli.store()?) {
@@ -61,7 +62,9 @@ pub fn exchange(options: &Exchange, cli: &Cli) -> Result<()> {
     }
 
     let folder = folder(&options.folder, options.key.clone(), cli);
-    announce_excluded(&store, &folder);
+    if folder.space.is_none() {
+        Scope::of_peers(&store)?.report_withheld();
+    }
     let remotes = remotes::covered(&store, cli.store()?, cli).through(folder);
     let mut reports = Vec::new();
     let listed = remotes.sync_each(None, |report| reports.push(report));
@@ -102,40 +105,10 @@ pub fn start(
     let Some(folder) = folder else {
         return Ok(None);
     };
-    announce_excluded(store, &folder);
     let remotes = Remotes::of_store(store, cli.store()?, memories).through(folder);
     Ok(Some(BackgroundSync::start(remotes, |problem| {
         say!("{problem}");
     })?))
-}
-
-/// Names the spaces that `folder` is about to get, although a server's limits exclude them. The
-/// exchange itself warns about paused spaces, and fails if the store cannot be read.
-fn announce_excluded(store: &Store, folder: &UnsavedFolder) {
-    let (Ok(policy), Ok(spaces)) = (store.cluster().space_policy(), store.spaces()) else {
-        return;
-    };
-    let named = folder
-        .space
-        .as_deref()
-        .and_then(|name| SpaceName::new(name).ok());
-    if folder.follows_limits && named.is_none() {
-        return;
-    }
-
-    let exchange = policy.clone().requesting(named);
-    let is_excluded = |space: &&SpaceName| {
-        let reason = policy.withholds(space, Channel::Remote);
-        !matches!(reason, None | Some(Withheld::Paused))
-            && exchange.withholds(space, Channel::Exchange).is_none()
-    };
-    let excluded = spaces.iter().filter(is_excluded).join(", ");
-    if !excluded.is_empty() {
-        say!(
-            "these spaces are excluded from replication, but an exchange sends them anyway: \
-             {excluded}. `sync` with a folder from `remote add` leaves them out"
-        );
-    }
 }
 
 /// Prints the outcome for the selected store, or for the shared memory with this name.

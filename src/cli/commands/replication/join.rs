@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use consilience::{Channel, Store, Ticket, list_spaces};
+use consilience::{SpaceName, Store, Ticket, list_spaces};
 use consilience_memory::home::{JoinOptions, JoinedCluster};
 use consilience_memory::sharing::PERSONAL;
 use consilience_memory::support::text::quoted;
@@ -17,7 +17,7 @@ use crate::node::{home, remotes};
 use crate::options::{Cli, ClusterKey};
 use crate::stores::source::{open, open_or_create};
 use crate::ui::input;
-use crate::ui::terminal::{say, warn_about_options};
+use crate::ui::terminal::{Streams, ask, is_interactive, say, warn_about_options};
 
 /// Maximum size of a ticket read from stdin, in bytes.
 const TICKET_MAX: u64 = 16 * 1024;
@@ -25,8 +25,8 @@ const TICKET_MAX: u64 = 16 * 1024;
 #[derive(clap::Args)]
 pub struct Join {
     /// The ticket printed by `consilience invite` or `share`, - to read it from stdin, or the path
-    /// of a copy of another machine's cluster.key
-    #[arg(required_unless_present = "accept_key")]
+    /// of a copy of another machine's cluster.key. If it is omitted, the command asks for it, which
+    /// keeps the key out of the list of processes and the history of the shell
     ticket: Option<String>,
     /// Let a server take the key in its key file, which it refuses as replaced or as that of
     /// another cluster. This readmits every node that has the key. The server may be running
@@ -48,9 +48,9 @@ pub struct Join {
     key: ClusterKey,
 }
 
-/// Describes, in one sentence, what joining with `ticket` shares. Returns `None` if that is
-/// nothing. Does not create the store.
-pub fn describe_upload(ticket: &Ticket, cli: &Cli) -> Result<Option<String>> {
+/// Describes, in one sentence, what joining with `ticket` shares, and returns whether even a script
+/// must agree to that. Returns `None` if nothing is shared. Does not create the store.
+pub fn describe_upload(ticket: &Ticket, cli: &Cli) -> Result<Option<(String, bool)>> {
     let Some(home) = home::existing(cli)? else {
         return Ok(None);
     };
@@ -58,11 +58,26 @@ pub fn describe_upload(ticket: &Ticket, cli: &Cli) -> Result<Option<String>> {
         return Ok(home
             .other_machines()?
             .as_deref()
-            .map(team::machines::describe));
+            .map(|names| (team::machines::describe(names), false)));
     }
-    // The caller's assistants go on syncing after the running program has stopped.
-    let policy = home.store().cluster().space_policy()?.ignoring_node();
-    Ok(Scope::new(home.store(), &policy, Channel::Peers)?.describe_upload())
+
+    let mut policy = home.store().cluster().space_policy()?;
+    if let Some(spaces) = chosen_spaces(cli)? {
+        policy = policy.choosing(spaces);
+    }
+    let scope = Scope::new(home.store(), &policy)?;
+    let needs_consent = scope.needs_consent(ticket)?;
+    Ok(scope
+        .describe_upload()
+        .map(|upload| (upload, needs_consent)))
+}
+
+/// The spaces to which `--space` limits a join.
+fn chosen_spaces(cli: &Cli) -> Result<Option<Vec<SpaceName>>> {
+    Ok(match Filter::from_option(cli.space.as_deref())? {
+        Filter::All => None,
+        Filter::Only(spaces) => Some(spaces),
+    })
 }
 
 /// Runs `consilience join`: lists what the store will upload, asks for confirmation, and joins.
@@ -72,7 +87,7 @@ pub fn confirm_and_join(options: Join, cli: &Cli) -> Result<()> {
         warn_about_options(options.selection.option_id(cli), reason);
         return accept_key(file, options.yes, cli);
     }
-    let mut ticket = match options.ticket.unwrap_or_default() {
+    let mut ticket = match options.ticket.map_or_else(ask_for_ticket, Ok)? {
         path if path != "-" && Path::new(&path).is_file() => Ticket::from_key_file(path.as_ref())?,
         text => read_ticket(text)?,
     };
@@ -93,31 +108,30 @@ pub fn confirm_and_join(options: Join, cli: &Cli) -> Result<()> {
     let store = open_or_create(cli)?;
     report_inherited_limits(&store, cli);
 
-    let running = Filter::of_running_node(&store)?.unwrap_or(Filter::All);
     let mut policy = store.cluster().space_policy()?;
     let mut settings = JoinOptions::default();
     settings.replace = options.replace;
     if let Filter::Only(spaces) = &requested {
         settings.spaces = Some(spaces.clone());
         policy = policy.choosing(spaces.clone());
-        if matches!(running, Filter::All) {
-            policy = policy.ignoring_node();
-        } else if !running.is_within(&requested) {
-            let reason = "the running node decides which spaces it replicates";
-            warn_about_options(options.selection.option_id(cli), reason);
-        }
     }
 
-    let confirm = || Scope::new(&store, &policy, Channel::Peers)?.confirm_upload(options.yes);
+    let confirm = || Scope::new(&store, &policy)?.confirm_upload(&ticket, options.yes);
     let joined = home::with_key(&store, options.key, cli)?.join(&ticket, &settings, confirm)?;
     print_joined(&store, &ticket, &joined, cli)
+}
+
+fn ask_for_ticket() -> Result<String> {
+    let why = "cannot ask for the ticket without a terminal: pass it, or - to read it from stdin";
+    require(is_interactive(Streams::StdinAndStderr), Code::Usage, why)?;
+    ask("Ticket:")
 }
 
 fn accept_key(file: &Path, is_confirmed: bool, cli: &Cli) -> Result<()> {
     let why = "--accept-key cannot be used with a shared memory";
     require(cli.shared_memory().is_none(), Code::Usage, why)?;
     let store = open(cli)?;
-    Scope::of_peers(&store)?.confirm_upload(is_confirmed)?;
+    Scope::of_peers(&store)?.confirm_upload(&Ticket::from_key_file(file)?, is_confirmed)?;
 
     if store.cluster().accept_key(file)? {
         say!("the running node now uses the key");
@@ -136,7 +150,9 @@ pub fn join(ticket: &Ticket, member: Option<&str>, cli: &Cli) -> Result<()> {
         let joined = home.join_shared::<Failure>(ticket, member, |_| Ok(()))?;
         return team::join::print_joined(&home, ticket, &joined, cli);
     }
-    let joined = home.join::<Failure>(ticket, &JoinOptions::default(), || Ok(()))?;
+    let mut options = JoinOptions::default();
+    options.spaces = chosen_spaces(cli)?;
+    let joined = home.join::<Failure>(ticket, &options, || Ok(()))?;
     print_joined(home.store(), ticket, &joined, cli)
 }
 

@@ -71,7 +71,7 @@ pub enum Action {
 
 pub fn placement(action: Option<Action>, cli: &Cli) -> Result<()> {
     let store = open(cli)?;
-    let is_limited = |saved: &SavedSpaces| saved.chosen.is_some() || saved.limits.spaces.is_some();
+    let is_limited = |saved: &SavedSpaces| saved.list().is_some();
     let is_memory_dropped =
         cli.shared_memory().is_some() && is_dropped(&store, SharedMemory::SPACE);
     if matches!(action, Some(Action::Add { .. }))
@@ -256,10 +256,7 @@ impl<'a> Node<'a> {
             Ok(self.store.cluster().pause_space(space.as_str())?)
         })?;
         let add = self.cli.hint("placement add SPACE");
-        say!(
-            "a paused space still syncs through a shared folder with `exchange`. To resume it, \
-             run `{add}`"
-        );
+        say!("to resume a paused space, run `{add}`");
         Ok(())
     }
 

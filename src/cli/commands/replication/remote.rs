@@ -3,7 +3,7 @@
 
 use std::time::SystemTime;
 
-use consilience::{Channel, Store};
+use consilience::Store;
 use consilience_memory::remotes::{LinkStatus, Location, Remote};
 use consilience_memory::sharing::PERSONAL;
 use consilience_memory::support::text::quoted;
@@ -193,10 +193,8 @@ fn add(options: &Add, cli: &Cli) -> Result<()> {
 
 /// Lists what a remote of the personal memory receives.
 fn describe_upload(store: &Store, remote: &Remote) -> Result<()> {
-    // The remote outlasts the running program, and its limits.
-    let policy = store.cluster().space_policy()?.ignoring_node();
-    let scope = Scope::new(store, &policy, Channel::Remote)?;
-    scope.warn_about_withheld();
+    let scope = Scope::of_peers(store)?;
+    scope.report_withheld();
     let content = scope
         .describe_content()
         .unwrap_or_else(|| "nothing yet".into());

@@ -10,8 +10,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use consilience::{
-    Channel, Config, ErrorKind, ErrorReason, PeerState, PeerStatus, PlacementState, SpaceName,
-    Store, Withheld, list_spaces,
+    Config, ErrorKind, ErrorReason, PeerState, PeerStatus, PlacementState, SpaceName, Store,
+    Withheld, list_spaces,
 };
 use consilience_memory::home::{RunOptions, ServerOptions};
 use consilience_memory::router::open_port;
@@ -23,7 +23,7 @@ use serde_json::json;
 
 use super::exchange;
 use crate::failure::{Code, Failure, Result};
-use crate::node::scope::{Filter, SpaceOptions};
+use crate::node::scope::{Filter, SpaceOptions, report_limits};
 use crate::node::{home, mcp_http};
 use crate::options::{Cli, ClusterKey, Monitoring};
 use crate::ui::output::Stdout;
@@ -44,10 +44,14 @@ pub struct Serve {
     key: ClusterKey,
     #[command(flatten)]
     selection: SpaceOptions,
-    /// Keep each limit of the last server that these options do not set: its spaces, its addresses
-    /// and --no-mdns. Otherwise they are lifted. They then apply to --exchange too
+    /// Keep the addresses and the --no-mdns of the last server, unless these options set them. Its
+    /// spaces are kept in any case
     #[arg(long)]
     keep_limits: bool,
+    /// Forget the saved list of spaces, including that of `join`, and replicate all spaces that are
+    /// not paused or dropped
+    #[arg(long)]
+    lift_limits: bool,
     /// The display name of this node [default: the replica name, or else the host name]
     #[arg(long)]
     name: Option<String>,
@@ -69,10 +73,10 @@ pub struct Serve {
     #[arg(long)]
     router: bool,
     /// Also sync through this shared folder, for machines that are never online at the same time
-    /// (see `exchange`). A folder carries the spaces chosen with `join`, or the one in --space
+    /// (see `exchange`). The folder gets the same spaces as peers
     ///
     /// Unlike a remote, this folder is not saved, and the health check does not cover it.
-    #[arg(long, value_name = "FOLDER", conflicts_with_all = ["replicate", "no_spaces"])]
+    #[arg(long, value_name = "FOLDER")]
     exchange: Option<PathBuf>,
     #[arg(long, hide = true)]
     no_gossip: bool,
@@ -100,6 +104,7 @@ impl Serve {
             ("peer", !self.peer.is_empty()),
             ("replica", self.replica.is_some()),
             ("zone", self.zone.is_some()),
+            ("lift_limits", self.lift_limits),
             ("no_mdns", self.no_mdns),
             ("no_gossip", self.no_gossip),
         ];
@@ -127,6 +132,7 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     server.zone = options.zone;
     server.router = options.router;
     server.keeps_limits = options.keep_limits;
+    server.lifts_space_limits = options.lift_limits;
     server.config = Config {
         name: name.clone(),
         listen: options.listen,
@@ -150,11 +156,10 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
         .start(&store, folder, &name, memories.clone(), mcp)?;
     home.run(services)?;
     if !store.is_attached() {
-        let limits = store.cluster().saved_spaces()?.limits;
-        if options.keep_limits && !limits.is_empty() {
-            say!("this node's limits are: {limits}");
+        if options.keep_limits || store.cluster().saved_spaces()?.list().is_some() {
+            report_limits(&store)?;
         }
-        report_overrides(&store, &filter, cli)?;
+        report_overrides(&store, cli)?;
     }
     if let Some(key) = &key
         && exchange::is_key_of_other_cluster(key, folder)
@@ -173,18 +178,13 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
         .router
         .then(|| open_port(&store, folder, |message| say!("{message}")))
         .transpose()?;
-    let mut unsaved = options
+    let unsaved = options
         .exchange
         .map(|path| exchange::folder(&path, key, cli));
-    if let Some(folder) = &mut unsaved {
-        folder.follows_limits = options.keep_limits;
-    }
     let _exchange = exchange::start(unsaved, &store, memories, cli)?;
 
     print_ready(&store, http.as_ref(), cli)?;
-    let is_limited = matches!(filter, Filter::Only(_));
-    let unsynced = is_limited.then(|| UnsyncedSpaces::new(options.selection.serve_arguments(cli)));
-    watch(&store, &signals, unsynced, cli)
+    watch(&store, &signals, cli)
 }
 
 /// Claims and opens the store. With `--http`, attaches to a process that ignores the claim, and
@@ -217,13 +217,18 @@ fn open_or_attach(options: &Serve, cli: &Cli) -> Result<Store> {
     Ok(attached)
 }
 
-/// Tells the user where earlier `placement` commands override the options of this node.
-fn report_overrides(store: &Store, filter: &Filter, cli: &Cli) -> Result<()> {
+/// Tells the user where earlier `placement` commands override the list of this node.
+fn report_overrides(store: &Store, cli: &Cli) -> Result<()> {
+    let saved = store.cluster().saved_spaces()?;
+    let listed: Option<BTreeSet<_>> = saved.list().map(BTreeSet::from_iter);
     let mut added = Vec::new();
     let mut excluded = Vec::new();
     for placement in default_if_offline(store.cluster().placement())? {
         let is_replicated = placement.state == PlacementState::Replicated;
-        match (filter.includes(&placement.space), is_replicated) {
+        let is_listed = listed
+            .as_ref()
+            .is_none_or(|listed| listed.contains(&placement.space));
+        match (is_listed, is_replicated) {
             (false, true) => added.push(placement.space),
             (true, false) => excluded.push(placement.space),
             _ => {}
@@ -276,13 +281,9 @@ fn print_ready(store: &Store, http: Option<&Server>, cli: &Cli) -> Result<()> {
 }
 
 /// Reports peer state changes and unsynced spaces until a signal arrives or the store fails.
-fn watch(
-    store: &Store,
-    signals: &Receiver<()>,
-    mut unsynced: Option<UnsyncedSpaces>,
-    cli: &Cli,
-) -> Result<()> {
+fn watch(store: &Store, signals: &Receiver<()>, cli: &Cli) -> Result<()> {
     let mut last_states = BTreeMap::new();
+    let mut unsynced = UnsyncedSpaces::default();
     while signals.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
         // Either call doubles as a liveness check: it fails if the network or writer thread has
         // exited. A timeout is tolerated, because a slow disk can delay the reply.
@@ -303,19 +304,16 @@ fn watch(
         }
 
         // The options apply once this process has taken the store over.
-        if let Some(unsynced) = &mut unsynced
-            && !store.is_attached()
-        {
+        if !store.is_attached() {
             unsynced.report(store, cli)?;
         }
     }
     Ok(())
 }
 
-/// Reports, once each, the spaces that the options of a node keep from being replicated.
+/// Reports, once each, the spaces that the list of a node keeps from being replicated.
+#[derive(Default)]
 struct UnsyncedSpaces {
-    /// The arguments that limit the node.
-    arguments: String,
     /// The spaces that were unsynced at the previous check. `placement add` creates a space just
     /// before it replicates it, so a space is reported only when two checks in a row find it.
     previous: BTreeSet<SpaceName>,
@@ -323,14 +321,6 @@ struct UnsyncedSpaces {
 }
 
 impl UnsyncedSpaces {
-    fn new(arguments: String) -> Self {
-        Self {
-            arguments,
-            previous: BTreeSet::new(),
-            reported: BTreeSet::new(),
-        }
-    }
-
     fn report(&mut self, store: &Store, cli: &Cli) -> Result<()> {
         let Some(replicated) = default_if_offline(store.cluster().space_filter())? else {
             return Ok(());
@@ -344,19 +334,18 @@ impl UnsyncedSpaces {
         if !new.is_empty() {
             let policy = store.cluster().space_policy()?;
             self.reported.extend(new.iter().cloned());
-            new.retain(|space| policy.withholds(space, Channel::Peers) != Some(Withheld::Paused));
+            new.retain(|space| policy.withholds(space) != Some(Withheld::Paused));
         }
 
-        let arguments = &self.arguments;
         let add = cli.hint("placement add SPACE");
         match &new[..] {
             [] => {}
             [space] => say!(
-                "the space \"{space}\" is not replicated: `{arguments}` does not include it. To \
+                "the space \"{space}\" is not replicated: this node is limited to other spaces. To \
                  share it, run `{add}`"
             ),
             spaces => say!(
-                "these spaces are not replicated, because `{arguments}` does not include them: {}. \
+                "these spaces are not replicated, because this node is limited to others: {}. \
                  To share one, run `{add}`",
                 list_spaces(spaces)
             ),

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::io::Write;
 use std::path::Path;
 
-use consilience::{Channel, PeerState, PeerStatus, PlacementState, SpaceName, Store};
+use consilience::{PeerState, PeerStatus, PlacementState, SpaceName, Store};
 use consilience_memory::remotes::LinkStatus;
 use consilience_memory::sharing::{Listed, Member, SharedMemories, SharedMemory};
 use consilience_memory::support::store::default_if_offline;
@@ -191,14 +191,7 @@ impl Report {
         let space = SpaceName::new(SharedMemory::SPACE).map_err(consilience::Error::from)?;
         let by_remote = match &self.remote {
             None => None,
-            Some(_)
-                if cluster
-                    .space_policy()?
-                    .withholds(&space, Channel::Remote)
-                    .is_some() =>
-            {
-                Some(State::Paused)
-            }
+            Some(_) if cluster.space_policy()?.withholds(&space).is_some() => Some(State::Paused),
             Some(remote) if remote.is_synced() => Some(State::RemoteSynced),
             Some(_) => Some(State::RemoteBehind),
         };

@@ -184,7 +184,7 @@ pub enum Command {
     /// Lists which nodes have completed the erasure request with this id.
     ErasureStatus(String),
     /// Replaces the saved choice of spaces.
-    ChooseSpaces(Option<Vec<SpaceName>>),
+    SetLists(crate::spaces::SpaceLists),
     /// Creates a space if necessary, and replicates it.
     AddSpace(SpaceName),
     /// Stops replicating a space, and keeps its data.

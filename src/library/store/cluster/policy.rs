@@ -1,23 +1,31 @@
 //! [`SpacePolicy`]: whether a space leaves this machine, given all that can limit it.
 
 use std::fmt;
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::Arc;
 
 use consilience_crdt::model::SpaceName;
 
-use crate::spaces::{Channel, SortedNames, SortedSpaces, Withheld};
+use crate::spaces::{Channel, SortedSpaces, SpaceLists, Withheld};
 use crate::store::handle::Store;
-use crate::writer::ErrorReason;
+use crate::writer::{ErrorReason, Result};
 
-/// Combines the saved settings of a store, its running node and its drops. Returned by
-/// [`Cluster::space_policy`](crate::Cluster::space_policy).
+type Filter = dyn Fn(&SpaceName) -> bool + Send + Sync + UnwindSafe + RefUnwindSafe;
+
+/// Combines the saved settings of a store with its drops and the options of one command. Returned
+/// by [`Cluster::space_policy`](crate::Cluster::space_policy).
 ///
-/// Remotes, prompts and warnings all ask [`SpacePolicy::withholds`].
+/// Remotes, exchanges, prompts and warnings all ask this policy.
 #[derive(Clone)]
 pub struct SpacePolicy {
-    pub(crate) store: Store,
-    pub(crate) saved: SortedSpaces,
-    pub(crate) node: NodeSpaces,
+    store: Store,
+    saved: SortedSpaces,
+    /// The space that the user has named, which is sent whatever the saved settings are.
     pub(crate) requested: Option<SpaceName>,
+    /// If set, no space but one with this name is sent.
+    pub(crate) only: Option<String>,
+    /// If set, no space is sent unless this accepts it.
+    pub(crate) filter: Option<Arc<Filter>>,
 }
 
 impl fmt::Debug for SpacePolicy {
@@ -28,62 +36,66 @@ impl fmt::Debug for SpacePolicy {
     }
 }
 
-/// The spaces that a running node replicates.
-#[derive(Clone, PartialEq)]
-#[cfg_attr(not(feature = "net"), allow(dead_code))]
-pub enum NodeSpaces {
-    /// No node is running, or it follows the saved settings.
-    Saved,
-    Only(SortedNames),
-}
-
 impl SpacePolicy {
-    /// Returns why `space` is not sent through `channel`, or `None` if it is.
-    pub fn withholds(&self, space: &SpaceName, channel: Channel) -> Option<Withheld> {
+    pub(crate) fn of(store: &Store) -> Result<Self> {
+        Ok(Self {
+            store: store.clone(),
+            saved: SortedSpaces::new(store.cluster().saved_spaces()?),
+            requested: None,
+            only: None,
+            filter: None,
+        })
+    }
+
+    /// Reads the saved settings again, which other processes can change at any time. Returns
+    /// whether any answer may have changed.
+    #[cfg(feature = "exchange")]
+    pub(crate) fn reload(&mut self) -> Result<bool> {
+        let saved = SortedSpaces::new(self.store.cluster().saved_spaces()?);
+        // A filter can change its answers at any time.
+        Ok(std::mem::replace(&mut self.saved, saved) != self.saved || self.filter.is_some())
+    }
+
+    /// Returns why `space` is not sent, or `None` if it is.
+    pub fn withholds(&self, space: &SpaceName) -> Option<Withheld> {
         match self.store.existing_space(space) {
             Err(error) if error.reason() == Some(ErrorReason::SpaceDropped) => {
                 Some(Withheld::Dropped)
             }
-            _ => self.excludes(space, channel),
+            _ => self.excludes(space),
         }
     }
 
     /// Like [`SpacePolicy::withholds`], for a caller that skips dropped spaces itself.
-    pub(crate) fn excludes(&self, space: &SpaceName, channel: Channel) -> Option<Withheld> {
+    pub(crate) fn excludes(&self, space: &SpaceName) -> Option<Withheld> {
         if space.is_local() {
             return Some(Withheld::Local);
         }
-        match channel {
-            Channel::Exchange => {
-                let requested = self.requested.clone();
-                let requested = requested.map(|space| SortedNames::new(vec![space]));
-                self.saved.excludes(space, channel, requested.as_ref())
-            }
-            Channel::Remote if self.requested.as_ref() == Some(space) => None,
-            _ => self.saved.excludes(space, channel, self.running()),
+
+        let is_other = matches!(&self.only, Some(only) if only != space.as_str());
+        if is_other || matches!(&self.filter, Some(filter) if !filter(space)) {
+            Some(Withheld::Excluded)
+        } else if self.requested.as_ref() == Some(space) {
+            None
+        } else {
+            self.saved.excludes(space, Channel::Peers, None)
         }
     }
 
-    /// Whether no setting keeps any space from a remote, including spaces that this store has not
-    /// seen.
-    pub(crate) fn sends_all_to_remotes(&self) -> bool {
-        self.saved.allows_all(Channel::Remote, self.running())
+    /// Returns whether the settings are sent, and with them the keys of the shared memories.
+    pub fn sends_settings(&self) -> bool {
+        self.only.is_none() && self.saved.saved().list().is_none()
     }
 
-    /// Whether two policies of one store exclude the same spaces for the same reasons.
-    pub(crate) fn has_rules_of(&self, other: &Self) -> bool {
-        self.saved == other.saved && self.node == other.node && self.requested == other.requested
+    /// Whether every space is sent, including those that this store has not seen.
+    #[cfg(feature = "exchange")]
+    pub(crate) fn sends_all(&self) -> bool {
+        self.only.is_none()
+            && self.filter.is_none()
+            && self.saved.saved().allows_all(Channel::Peers, None)
     }
 
-    fn running(&self) -> Option<&SortedNames> {
-        match &self.node {
-            NodeSpaces::Saved => None,
-            NodeSpaces::Only(spaces) => Some(spaces),
-        }
-    }
-
-    /// Returns the policy for a command that names `space`. Remotes get that space whatever the
-    /// limits are, and an exchange sends no other.
+    /// Returns the policy for a command that names `space`, and so sends it in any case.
     #[must_use]
     pub fn requesting(self, space: Option<SpaceName>) -> Self {
         Self {
@@ -92,11 +104,12 @@ impl SpacePolicy {
         }
     }
 
-    /// Returns the policy that applies once the running node has stopped.
+    /// Returns the policy for an exchange that names `space`, and so sends exactly that one.
     #[must_use]
-    pub fn ignoring_node(self) -> Self {
+    pub fn exchanging(self, space: Option<String>) -> Self {
         Self {
-            node: NodeSpaces::Saved,
+            requested: space.as_deref().and_then(|name| SpaceName::new(name).ok()),
+            only: space,
             ..self
         }
     }
@@ -104,7 +117,24 @@ impl SpacePolicy {
     /// Returns the policy that applies after [`choose_spaces`](crate::Cluster::choose_spaces).
     #[must_use]
     pub fn choosing(mut self, spaces: Vec<SpaceName>) -> Self {
-        self.saved.choose(spaces);
+        let mut saved = self.saved.saved().clone();
+        saved.set_lists(SpaceLists {
+            chosen: Some(spaces),
+            named: None,
+        });
+        self.saved = SortedSpaces::new(saved);
         self
+    }
+}
+
+#[cfg(not(feature = "net"))]
+impl crate::store::Cluster<'_> {
+    /// A build without the network saves no limits, but obeys those of the other programs.
+    fn saved_spaces(&self) -> Result<crate::spaces::SavedSpaces> {
+        let directory = self.store.access().folder();
+        let path = directory.map(|directory| directory.join(crate::spaces::SPACES_FILE));
+        let file = crate::directory::PrivateFile::new(path);
+        let saved: crate::spaces::SavedSpaces = file.read_json("run `consilience verify`")?;
+        Ok(saved.upgraded())
     }
 }

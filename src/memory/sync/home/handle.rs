@@ -3,7 +3,6 @@
 use std::any::Any;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -32,8 +31,6 @@ pub struct Home {
     pub(super) embedder: Mutex<Option<BackgroundEmbedder>>,
     memories: Arc<SharedMemories>,
     pub(super) options: HomeOptions,
-    /// Whether this handle has started the personal node for one command.
-    has_temporary_node: AtomicBool,
 }
 
 impl fmt::Debug for Home {
@@ -72,7 +69,6 @@ impl Home {
             embedder: Mutex::default(),
             memories,
             options,
-            has_temporary_node: AtomicBool::new(false),
         }
     }
 
@@ -98,11 +94,7 @@ impl Home {
 
     /// Returns the remotes of all memories.
     pub fn remotes(&self) -> Remotes {
-        let remotes = Remotes::new(self.memories.clone());
-        if self.has_temporary_node.load(Ordering::Relaxed) {
-            return remotes.ignoring_node();
-        }
-        remotes
+        Remotes::new(self.memories.clone())
     }
 
     /// Opens a shared memory by its name or id, to write to it or to sync it.
@@ -194,8 +186,12 @@ impl Home {
         let report = self.reporter();
         self.store().when_opened(move |store| {
             if lifts_space_limit
-                && let Err(error) =
-                    reporting_limits(store, report, || store.cluster().lift_space_limit())
+                && let Err(error) = reporting_limits(store, report, || {
+                    store
+                        .cluster()
+                        .change_lists(|lists| lists.named = None)
+                        .map(drop)
+                })
             {
                 report(&format!("cannot lift the limit on spaces: {error}"));
             }
@@ -215,8 +211,8 @@ impl Home {
 
     /// Starts the personal node of a short-lived process, to manage the cluster's membership.
     ///
-    /// The node replicates only the spaces from `placement add`: peers could otherwise pull the
-    /// spaces that `--space NAME serve` keeps from them.
+    /// The node replicates only the spaces from `placement add`: a machine that is about to be locked
+    /// out could otherwise pull the latest writes. That limit is not saved.
     pub fn connect_for_membership(&self) -> Result<()> {
         if !self.options.is_short_lived {
             return Ok(());
@@ -230,9 +226,6 @@ impl Home {
             let why = "--cluster-key has no effect, because another process has the store open";
             require(key.is_none(), ErrorKind::Usage, why)?;
         } else {
-            if self.options.is_short_lived && self.store().cluster().peer_id().is_err() {
-                self.has_temporary_node.store(true, Ordering::Relaxed);
-            }
             self.store()
                 .cluster()
                 .connect_for_command(config(key, spaces))?;

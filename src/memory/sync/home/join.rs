@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use consilience::{Joined, SpaceName, Ticket};
+use consilience::{Joined, SpaceLists, SpaceName, Ticket};
 
 use super::handle::Home;
 use crate::error::{Error, Result};
@@ -71,9 +71,13 @@ impl Home {
         let cluster = self.store().cluster();
         let before = cluster.saved_spaces()?;
         // The choice must be in force before the first connection.
-        let is_changed = options.spaces.is_some() && options.spaces != before.chosen;
-        if is_changed {
-            cluster.choose_spaces(options.spaces.as_deref())?;
+        let mut previous_lists = None;
+        if let Some(spaces) = &options.spaces {
+            let chosen = SpaceLists {
+                chosen: Some(spaces.clone()),
+                named: None,
+            };
+            previous_lists = Some(cluster.change_lists(|lists| *lists = chosen)?);
         }
         let entered = self.change_cluster(|remotes| {
             if self.options.is_short_lived {
@@ -81,8 +85,8 @@ impl Home {
             }
             remotes.join(ticket, options.replace)
         });
-        if is_changed && entered.is_err() {
-            cluster.choose_spaces(before.chosen.as_deref())?;
+        if let (Err(_), Some(previous)) = (&entered, previous_lists) {
+            cluster.change_lists(|lists| *lists = previous)?;
         }
         let (issuer, former_remotes) = entered?;
         self.record_name();

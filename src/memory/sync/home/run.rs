@@ -21,7 +21,7 @@ pub struct RunOptions {
     pub server: Option<ServerOptions>,
     /// [`Config::spaces`] for a personal node with the default settings.
     pub spaces: Option<Vec<String>>,
-    /// Whether such a node removes the last server's limit on spaces, once it has the store open.
+    /// Whether such a node returns to the spaces chosen for a join, once it has the store open.
     pub lifts_space_limit: bool,
     /// Whether to embed and index the personal memory ahead of a search.
     pub prepares_search: bool,
@@ -37,8 +37,10 @@ pub struct ServerOptions {
     pub zone: Option<String>,
     /// See [`SupervisorOptions::router`].
     pub router: bool,
-    /// Whether the nodes keep each saved limit that `config` leaves open.
+    /// Whether the nodes keep the saved addresses and mDNS, if `config` leaves them open.
     pub keeps_limits: bool,
+    /// Whether the personal node forgets its saved lists of spaces, including that of a join.
+    pub lifts_space_limits: bool,
 }
 
 impl Home {
@@ -75,15 +77,22 @@ impl Home {
             config,
             zone,
             keeps_limits,
+            lifts_space_limits,
             ..
         } = server;
         let directory = self.directory().to_owned();
         let report = self.reporter();
         let connect = move |store: &Store| {
             reporting_limits(store, report, || {
-                store
-                    .cluster()
-                    .connect_server(config.clone(), zone.clone(), keeps_limits)
+                let cluster = store.cluster();
+                cluster.connect_server(config.clone(), zone.clone(), keeps_limits)?;
+                if lifts_space_limits {
+                    cluster.change_lists(|lists| {
+                        lists.chosen = None;
+                        lists.named.take_if(|_| config.spaces.is_none());
+                    })?;
+                }
+                Ok(())
             })?;
             if let Some(warning) = missed_keys_warning(store, &directory, &config) {
                 report(&format!("warning: {warning}"));

@@ -9,7 +9,7 @@ use super::location::{Location, Place};
 use crate::error::{Context, Error, ErrorKind, Result, require};
 
 /// A shared folder that is not in the list of remotes, as for `exchange` and `--exchange`: see
-/// [`Remotes::through`](super::Remotes::through). It gets paused spaces too, with a warning.
+/// [`Remotes::through`](super::Remotes::through). It gets the same spaces as a remote.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct UnsavedFolder {
@@ -17,12 +17,13 @@ pub struct UnsavedFolder {
     pub path: PathBuf,
     /// A key file to use instead of the store's own. Shared memories keep their keys.
     pub cluster_key: Option<PathBuf>,
-    /// The only space to sync. The folder then gets no shared memories.
+    /// The only space to sync. A sync that the user requests sends it even if it is paused or
+    /// excluded. The folder then gets no shared memories.
     pub space: Option<String>,
     /// Whether to sync nothing while another process has the store open. Its shared memories
     /// always wait for that in the background.
     pub needs_ownership: bool,
-    /// Whether the folder gets only the spaces that a remote would, unless `space` names one.
+    /// Has no effect: every folder follows the limits of the store.
     pub follows_limits: bool,
     pub(crate) is_only_for_shared: bool,
 }
@@ -34,10 +35,6 @@ impl UnsavedFolder {
             path: path.into(),
             ..Self::default()
         }
-    }
-
-    pub(super) fn is_limited(&self) -> bool {
-        self.follows_limits && self.space.is_none()
     }
 
     pub(super) fn location(&self) -> Location {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use consilience::exchange::{Exchanged, Exchanger};
-use consilience::{Joined, SpaceName, Store, Ticket, Withheld};
+use consilience::{Cluster, Joined, SpaceName, Store, Ticket, Withheld};
 
 use super::folder::{UnsavedFolder, check_permission};
 use super::link::{Link, LinkStatus, MemoryInfo, Session};
@@ -41,7 +41,6 @@ pub struct Remotes {
     shared: Option<Arc<SharedMemories>>,
     /// Takes the place of the list when syncing.
     unsaved: Option<UnsavedFolder>,
-    ignores_node: bool,
     /// The id of a memory, and a space that it sends whatever its limits are.
     requested: Option<(String, SpaceName)>,
 }
@@ -120,7 +119,6 @@ impl Remotes {
             store: store.clone(),
             shared: None,
             unsaved: None,
-            ignores_node: false,
             requested: None,
         }
     }
@@ -160,13 +158,6 @@ impl Remotes {
             self.shared = None;
         }
         self.unsaved = Some(folder);
-        self
-    }
-
-    /// Keeps a node in this process from limiting the spaces that remotes get. Only for a node
-    /// that was started for one command.
-    pub(crate) fn ignoring_node(mut self) -> Self {
-        self.ignores_node = true;
         self
     }
 
@@ -392,7 +383,7 @@ impl Remotes {
 
     /// Returns each memory with each remote that carries it, starting with the personal memory.
     pub fn links(&self) -> Result<Vec<Link>> {
-        let list = self.list()?;
+        let list = self.limited(self.list()?);
         Ok(self
             .memories()?
             .iter()
@@ -422,13 +413,20 @@ impl Remotes {
     }
 
     /// Returns the memories that have not synced for a day, although they have remotes or other
-    /// machines, and those with an [obstacle](Overdue::obstacle). Contacts neither.
+    /// machines, those with an [obstacle](Overdue::obstacle), and those that a limit on spaces keeps
+    /// from syncing. Contacts neither.
     pub fn overdue(&self) -> Result<Vec<Overdue>> {
         let list = List::read_local(&self.personal_directory)?;
-        let memories = self.memories()?.into_iter();
-        Ok(memories
-            .flat_map(|memory| Overdue::check(&memory, &list))
-            .collect())
+        let mut overdue = Vec::new();
+        for memory in self.memories()? {
+            if memory.id == PERSONAL {
+                overdue.extend(Overdue::of_default_space(&memory, &self.store));
+            } else if self.is_limited() {
+                overdue.extend(Overdue::of_carried(&memory, &list));
+            }
+            overdue.extend(Overdue::check(&memory, &list));
+        }
+        Ok(overdue)
     }
 
     /// Returns the [overdue](Remotes::overdue) memories that have an obstacle. This is cheaper.
@@ -520,7 +518,6 @@ impl Remotes {
         mut report: impl FnMut(Report),
     ) -> Result<()> {
         let mut sync = |memory: &MemoryInfo, list: &List| {
-            session.ignores_node = self.ignores_node && memory.id == self.primary.id;
             let requested = self.requested.clone().filter(|(id, _)| *id == memory.id);
             session.requested = requested.map(|(_, space)| space);
             for link in self.links_to_sync(memory, list, occasion) {
@@ -550,7 +547,7 @@ impl Remotes {
         };
         let read_list = || match self.unsaved {
             Some(_) => Ok(List::default()),
-            None => self.list(),
+            None => self.list().map(|list| self.limited(list)),
         };
 
         // Reading the lists publishes them under the current key. They are read again after the
@@ -579,7 +576,12 @@ impl Remotes {
         let is_primary = memory.id == self.primary.id;
         let needs_ownership =
             folder.needs_ownership || !is_primary && occasion != Occasion::Request;
-        if is_primary && folder.is_only_for_shared || needs_ownership && self.store.is_attached() {
+        let is_left_out = if folder.is_only_for_shared {
+            is_primary
+        } else {
+            !is_primary && self.is_limited()
+        };
+        if is_left_out || needs_ownership && self.store.is_attached() {
             return Vec::new();
         }
         let mut link = memory.link(&Remote::new(&self.primary.id, folder.location()));
@@ -642,6 +644,19 @@ impl Remotes {
             List::read(&self.store, &self.personal_directory)
         } else {
             List::read_local(&self.personal_directory)
+        }
+    }
+
+    /// Whether the personal store has a list of spaces, or may have one that cannot be read.
+    fn is_limited(&self) -> bool {
+        !matches!(Cluster::saved_spaces_in(&self.personal_directory), Ok(saved) if saved.list().is_none())
+    }
+
+    fn limited(&self, list: List) -> List {
+        if self.is_limited() {
+            list.without_carried_memories()
+        } else {
+            list
         }
     }
 

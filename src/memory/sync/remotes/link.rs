@@ -95,8 +95,6 @@ impl MemoryInfo {
 pub struct Session {
     /// Setting this kills the running git command.
     pub cancelled: Arc<AtomicBool>,
-    /// See [`Remotes::ignoring_node`](super::Remotes::ignoring_node).
-    pub ignores_node: bool,
     /// See [`Remotes::sending_once`](super::Remotes::sending_once).
     pub requested: Option<SpaceName>,
     /// By the directory of the link. An exchanger remembers which files it has authenticated.
@@ -118,10 +116,7 @@ pub struct Session {
 impl Session {
     /// Returns what decides the spaces that the remotes of `store` get.
     pub fn policy(&self, store: &Store) -> Result<SpacePolicy> {
-        let mut policy = store.cluster().space_policy()?;
-        if self.ignores_node && !store.is_attached() {
-            policy = policy.ignoring_node();
-        }
+        let policy = store.cluster().space_policy()?;
         Ok(policy.requesting(self.requested.clone()))
     }
 
@@ -266,7 +261,6 @@ impl Link {
         let count = |store| -> Result<_> {
             let mut exchanger = Exchanger::new(store, &self.directory(), None, None)?;
             let policy = Session::default().policy(store)?;
-            exchanger.set_remote_policy(policy.clone());
             let sent = match &state.versions {
                 Some(sent) if state.key_id == exchanger.key_id() => sent,
                 _ => &BTreeMap::new(),
@@ -423,22 +417,21 @@ impl Link {
 
         let outage = session.outage(&location);
         let may_prompt = session.may_prompt(occasion, state);
-        let has_policy = self.unsaved.as_ref().is_none_or(UnsavedFolder::is_limited);
-        let policy = has_policy.then(|| session.policy(store));
-        let policy = policy.transpose()?;
+        let only = self
+            .unsaved
+            .as_ref()
+            .and_then(|unsaved| unsaved.space.clone());
+        let requested = match &only {
+            Some(name) if occasion == Occasion::Request => SpaceName::new(name).ok(),
+            _ => session.requested.clone(),
+        };
         let exchanger = match session.exchangers.entry(directory.clone()) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                let space = self
-                    .unsaved
-                    .as_ref()
-                    .and_then(|unsaved| unsaved.space.clone());
-                entry.insert(Exchanger::new(store, &folder, self.key_file(), space)?)
+                entry.insert(Exchanger::new(store, &folder, self.key_file(), only)?)
             }
         };
-        if let Some(policy) = &policy {
-            exchanger.set_remote_policy(policy.clone());
-        }
+        exchanger.set_requested(requested.clone());
         let digest = if self.unsaved.is_some() {
             exchanger.digest()?.to_string()
         } else {
@@ -448,8 +441,11 @@ impl Link {
             return Ok(None);
         }
 
-        let requests = policy.map(|policy| Requests::read(store, &policy, &state.deliveries));
-        let requests = requests.transpose()?;
+        let mut requests = None;
+        if self.unsaved.is_none() {
+            let policy = store.cluster().space_policy()?.requesting(requested);
+            requests = Some(Requests::read(store, &policy, &state.deliveries)?);
+        }
         let key_id = exchanger.key_id();
         state.obstacle = None;
         let outcome = match (git, outage) {
@@ -473,9 +469,7 @@ impl Link {
                 }
                 self.check_key(result, &folder, state)?
             }
-            (None, _) if self.unsaved.is_some() => {
-                warn_about_paused(store, exchanger.run_changed()?)?
-            }
+            (None, _) if self.unsaved.is_some() => exchanger.run_changed()?,
             (None, _) => {
                 let id = FolderId::check(&folder, state.folder.or_else(|| self.personal_folder()))?;
                 let outcome =
@@ -559,18 +553,6 @@ impl Link {
             sleep(LOCK_POLL_INTERVAL);
         }
     }
-}
-
-fn warn_about_paused(store: &Store, mut outcome: Exchanged) -> Result<Exchanged> {
-    for space in store.cluster().saved_spaces()?.paused {
-        if outcome.versions.contains_key(&space) {
-            outcome.problems.push(format!(
-                "the space \"{space}\" is paused, but an exchange sends it anyway: a folder from \
-                 `remote add` leaves it out"
-            ));
-        }
-    }
-    Ok(outcome)
 }
 
 fn state_file(link_directory: &Path) -> StateFile<LinkState> {

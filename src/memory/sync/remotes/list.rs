@@ -89,6 +89,14 @@ impl List {
         entries.into_iter().map(|entry| &entry.remote).collect()
     }
 
+    /// Returns the list as it applies to a limited store, whose remotes carry no shared memories.
+    pub fn without_carried_memories(mut self) -> Self {
+        for entry in self.0.values_mut() {
+            entry.remote.carries_shared = false;
+        }
+        self
+    }
+
     /// Returns `remote` as the user has added it, even if they have removed it since.
     pub fn get(&self, remote: &Remote) -> Option<&Remote> {
         self.0.get(&remote.id()).map(|entry| &entry.remote)

@@ -6,8 +6,8 @@
 use std::time::{Duration, SystemTime};
 use std::{fmt, fs};
 
-use consilience::Store;
 use consilience::exchange::last_exchange;
+use consilience::{Membership, SpaceName, Store};
 
 use super::link::{Link, MemoryInfo};
 use super::list::List;
@@ -55,6 +55,36 @@ impl Overdue {
             days: days.or(state.obstacle.map(|_| 0))?,
             obstacle: state.obstacle,
             reason: state.last_error.unwrap_or_else(idle),
+        })
+    }
+
+    /// Reports that the space of assistants has patterns, but does not leave a store that syncs.
+    pub(super) fn of_default_space(memory: &MemoryInfo, store: &Store) -> Option<Self> {
+        let name = SpaceName::new("default").ok()?;
+        let withheld = store.cluster().space_policy().ok()?.withholds(&name)?;
+        let is_used = !store.existing_space(&name).ok()?.is_empty().ok()?;
+        (is_used && store.cluster().membership() != Membership::Private).then(|| Self {
+            memory: memory.name.clone(),
+            remote: None,
+            days: 0,
+            obstacle: None,
+            reason: format!("the space \"{name}\" is {withheld} (see `consilience placement add`)"),
+        })
+    }
+
+    /// Reports a shared memory of a limited store whose only remotes are personal ones.
+    pub(super) fn of_carried(memory: &MemoryInfo, list: &List) -> Option<Self> {
+        let links = memory.links(list);
+        let carrier = links.first().filter(|link| !link.is_own())?;
+        Some(Self {
+            memory: memory.name.clone(),
+            remote: Some(carrier.remote().location.clone()),
+            days: 0,
+            obstacle: None,
+            reason:
+                "the personal remotes of a limited store carry no shared memories: add a remote \
+                     with --memory"
+                    .into(),
         })
     }
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use consilience::{Channel, ErrorKind, SpaceName, SpacePolicy, Store, Versions, Withheld};
+use consilience::{ErrorKind, SpaceName, SpacePolicy, Store, Versions, Withheld};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
@@ -132,7 +132,7 @@ pub fn withheld_spaces(
     store: &Store,
     policy: &SpacePolicy,
 ) -> Result<BTreeMap<SpaceName, Withheld>> {
-    let with_reason = |space| Some((policy.withholds(&space, Channel::Remote)?, space));
+    let with_reason = |space| Some((policy.withholds(&space)?, space));
     let withheld = shared_spaces(store)?.into_iter().filter_map(with_reason);
     Ok(withheld.map(|(reason, space)| (space, reason)).collect())
 }
@@ -192,7 +192,7 @@ fn dropped_copies(
             || requests
                 .iter()
                 .any(|request| versions.precedes_erasure(request, space));
-        if is_missed && policy.withholds(space, Channel::Remote) == Some(Withheld::Dropped) {
+        if is_missed && policy.withholds(space) == Some(Withheld::Dropped) {
             copies.push(StaleCopy {
                 space: space.clone(),
                 has_undelivered_erasure: true,

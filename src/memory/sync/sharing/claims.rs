@@ -42,7 +42,6 @@ pub enum Role {
 pub fn inherit_limits(shared: &Store, personal: &Store) -> Result<()> {
     Ok(shared.cluster().set_first_limits(|| {
         let mut limits = personal.cluster().saved_spaces()?.limits;
-        limits.spaces = None;
         limits.listen = with_any_port(&limits.listen);
         Ok(limits)
     })?)

@@ -63,7 +63,7 @@ pub fn missed_keys_warning(
         None => false,
     };
     let saved = store.cluster().saved_spaces().unwrap_or_default();
-    if config.spaces.is_none() && saved.limits.spaces.is_none() && !uses_other_key {
+    if config.spaces.is_none() && saved.list().is_none() && !uses_other_key {
         return None;
     }
 

@@ -12,10 +12,10 @@ use crate::tombstone;
 
 /// The spaces that [`SavedSpaces`] allows for peers, minus the dropped ones, indexed for lookups.
 ///
-/// Without configured spaces, the store's saved choice applies, within the limits of the last
-/// server. Unlike a configuration or those limits, that choice always includes the settings space.
+/// The store's saved list applies, unless a temporary node is configured with its own. No list
+/// includes the settings space.
 pub struct SpaceSelection {
-    /// `None` for the saved choice.
+    /// `None` for the saved list.
     configured: Option<Vec<SpaceName>>,
     overrides: SavedSpaces,
     dropped: BTreeSet<SpaceName>,
@@ -97,12 +97,11 @@ impl SpaceSelection {
 
     /// The value for [`NodeInfo::spaces`](crate::net::proto::wire::NodeInfo::spaces).
     pub fn group(&self) -> u64 {
-        let mut listed = self.listed.clone();
-        listed.extend(self.settings());
+        let listed = &self.listed;
         if self.is_everything() {
             0
         } else if self.limit().is_some() {
-            hash64(&encode(&listed))
+            hash64(&encode(listed))
         } else {
             hash64(&encode(&("except", listed)))
         }
@@ -169,29 +168,16 @@ impl SpaceSelection {
         has_changed
     }
 
-    /// The configured or else the chosen spaces. `None` for all spaces.
-    fn limit(&self) -> Option<&Vec<SpaceName>> {
-        self.configured_or_inherited()
-            .or(self.overrides.chosen.as_ref())
-    }
-
-    fn configured_or_inherited(&self) -> Option<&Vec<SpaceName>> {
-        self.configured
-            .as_ref()
-            .or(self.overrides.limits.spaces.as_ref())
-    }
-
-    /// The settings space, if it is selected in addition to a list of spaces.
-    fn settings(&self) -> Option<SpaceName> {
-        let is_chosen = self.configured_or_inherited().is_none() && self.overrides.chosen.is_some();
-        is_chosen.then(SpaceName::settings)
+    /// The configured or else the saved list. `None` for all spaces.
+    fn limit(&self) -> Option<&[SpaceName]> {
+        self.configured.as_deref().or(self.overrides.list())
     }
 
     fn rebuild(&mut self) {
         self.changes = Changes::All;
         self.listed.clear();
-        self.lookup = self.settings().into_iter().collect();
-        let keys = self.lookup.iter().map(space_key).collect();
+        self.lookup.clear();
+        let keys = BTreeSet::new();
         let named: Vec<_> = if let Some(limit) = self.limit() {
             let named = limit.iter().chain(&self.overrides.added).cloned().collect();
             self.keys = SpaceSet::Only(keys);

@@ -132,9 +132,9 @@ impl Commands {
                 node.advance_sync_and_request_pulls(cx);
             }
             Command::ErasureStatus(request) => self.read_erasure(call, request, node, cx),
-            Command::ChooseSpaces(chosen) => {
+            Command::SetLists(lists) => {
                 let mut overrides = node.spaces.selection().overrides().clone();
-                overrides.chosen = chosen;
+                overrides.set_lists(lists);
                 self.save_overrides(call, overrides, node, cx);
             }
             Command::AddSpace(space) => {

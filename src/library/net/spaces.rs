@@ -1,0 +1,103 @@
+//! The methods of [`Cluster`] that read and change which spaces leave the machine. They go through
+//! the node if one is running, and otherwise straight to the store's files.
+
+use std::path::Path;
+
+use consilience_crdt::model::SpaceName;
+
+use super::persist::Files;
+use crate::keys::Keyring;
+use crate::process::NetworkCall;
+use crate::spaces::{SavedSpaces, ServerLimits, SpaceLists};
+use crate::store::{Cluster, SpacePolicy};
+use crate::writer::{ErrorKind, Result};
+
+impl Cluster<'_> {
+    /// Saves the spaces that the store replicates, in place of any list that was named before. They
+    /// apply again if a later [`Config::spaces`](crate::Config::spaces) is lifted. `None` only
+    /// withdraws the choice.
+    ///
+    /// The choice also applies to a running node. Only an in-memory store must be connected first.
+    pub fn choose_spaces(&self, spaces: Option<&[SpaceName]>) -> Result<()> {
+        let choose = |lists: &mut SpaceLists| {
+            lists.chosen = spaces.map(<[_]>::to_vec);
+            lists.named.take_if(|_| spaces.is_some());
+        };
+        self.change_lists(choose).map(drop)
+    }
+
+    /// Returns `true`: every process that can share a store supports [`Cluster::choose_spaces`].
+    pub fn can_choose_spaces(&self) -> Result<bool> {
+        Ok(true)
+    }
+
+    /// Changes the saved lists, and returns the previous ones.
+    #[doc(hidden)]
+    pub fn change_lists(&self, change: impl FnOnce(&mut SpaceLists)) -> Result<SpaceLists> {
+        let previous = self.saved_spaces()?.lists();
+        let mut new = previous.clone();
+        change(&mut new);
+
+        match self.store.network(&NetworkCall::set_lists(new.clone())) {
+            Err(error) if self.is_offline_on_disk(&error) => {
+                self.files().change_lists(|lists| *lists = new)
+            }
+            result => result.map(|()| previous),
+        }
+    }
+
+    /// Pauses a space of a store whose node is not running, or else returns that node's `error`.
+    pub(crate) fn pause_offline(&self, space: SpaceName, error: crate::Error) -> Result<()> {
+        if !self.is_offline_on_disk(&error) || space.is_local() {
+            return Err(error);
+        }
+        self.store.existing_space(&space)?;
+
+        let mut saved = self.saved_spaces()?;
+        saved.added.remove(&space);
+        saved.paused.insert(space);
+        self.files().save_spaces(&saved)
+    }
+
+    fn is_offline_on_disk(&self, error: &crate::Error) -> bool {
+        error.kind() == ErrorKind::NotConnected && self.store.access().folder().is_some()
+    }
+
+    /// Reads the effects of [`Config::spaces`](crate::Config::spaces), [`Cluster::choose_spaces`],
+    /// [`Cluster::add_space`] and [`Cluster::pause_space`]. The store need not be connected.
+    pub fn saved_spaces(&self) -> Result<SavedSpaces> {
+        if self.store.access().folder().is_none()
+            && let Some(saved) = self.store.local().and_then(|local| local.saved_spaces())
+        {
+            return saved;
+        }
+        self.files().read_spaces()
+    }
+
+    /// Like [`Cluster::saved_spaces`], without opening the store in `directory`.
+    #[doc(hidden)]
+    pub fn saved_spaces_in(directory: &Path) -> Result<SavedSpaces> {
+        Files::new(Keyring::of(Some(directory))).read_spaces()
+    }
+
+    /// Gathers all that decides which spaces leave this machine. The store need not be connected.
+    #[doc(hidden)]
+    pub fn space_policy(&self) -> Result<SpacePolicy> {
+        SpacePolicy::of(self.store)
+    }
+
+    /// Saves the limits of a store that has never been connected. Leaves any other store alone.
+    #[doc(hidden)]
+    pub fn set_first_limits(&self, limits: impl FnOnce() -> Result<ServerLimits>) -> Result<()> {
+        let files = self.files();
+        if files.keyring.directory().is_none() || self.membership().has_used_network() {
+            return Ok(());
+        }
+        let mut saved = files.read_spaces()?;
+        saved.limits = ServerLimits {
+            spaces: saved.limits.spaces,
+            ..limits()?
+        };
+        files.save_spaces(&saved)
+    }
+}

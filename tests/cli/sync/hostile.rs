@@ -67,26 +67,32 @@ fn hostile_peers_speak_the_newest_protocol() {
 #[ignore = "slow, but part of .ci/run"]
 fn the_gossip_of_a_peer_with_another_protocol_is_not_applied() {
     let victim = Victim::start();
-    let _members =
-        [(VERSION - 1, 7, "refused"), (VERSION, 8, "accepted")].map(|(version, actor, pattern)| {
+    let mut members =
+        [(VERSION - 1, "refused"), (VERSION, "accepted")].map(|(version, pattern)| {
             let target = Target {
                 version,
                 ..victim.target()
             };
-            victim.runtime.block_on(async {
-                let mut member = target.connect().await.unwrap();
-                let message = gossip_events(&target.topic(), &event(actor, 1, pattern, "e"));
-                member.gossip.write_all(&message).await.unwrap();
-                member.gossip.flush().await.unwrap();
-                member
-            })
+            (victim.runtime.block_on(target.connect()).unwrap(), pattern)
         });
+    let topic = victim.target().topic();
 
     let has = |pattern| {
         let get = ["get", "--space", SPACE, "--exact", pattern];
         crate::run(&victim.store, &get).status.success()
     };
-    until("the later message is applied", || has("accepted"));
+    // Gossip is dropped while the victim is still merging, and these peers answer no pull.
+    let mut actors = 7..;
+    until("the later message is applied", || {
+        for ((member, pattern), actor) in members.iter_mut().zip(&mut actors) {
+            let message = gossip_events(&topic, &event(actor, 1, pattern, "e"));
+            victim.runtime.block_on(async {
+                member.gossip.write_all(&message).await.unwrap();
+                member.gossip.flush().await.unwrap();
+            });
+        }
+        has("accepted")
+    });
     assert!(!has("refused"));
 }
 

@@ -4,30 +4,16 @@ use std::fs::{self, File};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
-use consilience::{Config, Store};
+use consilience::{Config, ConnectionSettings, Store};
 use serde_json::json;
 
 use super::{Machine, World};
 use crate::{Served, until};
 
-const MANUAL: &str = include_str!("../../../docs/operations/machines.md");
-/// The spaces for each row of the manual's table.
-const ROWS: [(&str, &[&str]); 6] = [
-    ("not limited", &["free", "added"]),
-    ("outside the limits of the last server", &["limited"]),
-    ("outside the `spaces` of a running program", &["unnamed"]),
-    ("paused", &["paused"]),
-    ("left out by `join", &["unchosen"]),
-    ("dropped", &["dropped", ".local"]),
+/// The spaces of the first test, each named after how it is limited.
+const SPACES: [&str; 8] = [
+    "free", "added", "limited", "unnamed", "paused", "unchosen", "dropped", ".local",
 ];
-
-/// Returns whether peers, remotes and `exchange` get the spaces of a row, according to the manual.
-fn documented(row: &str) -> Vec<bool> {
-    let start = format!("| {row}");
-    let line = MANUAL.lines().find(|line| line.starts_with(&start));
-    let cells = line.unwrap().split('|').map(str::trim).skip(2).take(3);
-    cells.map(|cell| cell == "sent").collect()
-}
 
 fn folder(world: &World, name: &str) -> PathBuf {
     let path = world.path().join(name);
@@ -67,7 +53,7 @@ fn limits(machine: &Machine) -> serde_json::Value {
 
 #[test]
 #[ignore = "slow, but part of .ci/run"]
-fn every_channel_follows_the_table_in_the_manual() {
+fn every_channel_follows_the_saved_list() {
     let world = World::new();
     let (desktop, laptop) = (world.machine("desktop"), world.machine("laptop"));
     let peer = Served::start(&desktop.store, &[]);
@@ -86,7 +72,7 @@ fn every_channel_follows_the_table_in_the_manual() {
     laptop.ok("placement drop dropped --force --yes");
 
     for running in ["nothing", "server", "program"] {
-        let _server = (running == "server").then(|| serve(&laptop, "--keep-limits"));
+        let _server = (running == "server").then(|| serve(&laptop, ""));
         let program = (running == "program").then(|| Store::open(&laptop.store).unwrap());
         if let Some(store) = &program {
             let config = Config {
@@ -97,8 +83,8 @@ fn every_channel_follows_the_table_in_the_manual() {
         }
 
         let canary = |space: &str| format!("{}-with-{running}", space.trim_start_matches('.'));
-        for space in ROWS.iter().flat_map(|(_, spaces)| *spaces) {
-            if *space != "dropped" {
+        for space in SPACES {
+            if space != "dropped" {
                 laptop.ok(&format!("--space {space} cite {} chat", canary(space)));
             }
         }
@@ -111,17 +97,11 @@ fn every_channel_follows_the_table_in_the_manual() {
             download(&laptop, &remote),
             download(&laptop, &unsaved),
         ];
-        for (row, spaces) in ROWS {
-            for space in spaces {
-                let is_free = *space == "unnamed" && program.is_none();
-                let expected = documented(if is_free { ROWS[0].0 } else { row });
-                let sent = dumps.iter().map(|dump| dump.contains(&canary(space)));
-                assert_eq!(
-                    sent.collect::<Vec<_>>(),
-                    expected,
-                    "{space} with {running} running"
-                );
-            }
+        for space in SPACES {
+            let is_sent =
+                matches!(space, "free" | "added") || space == "unnamed" && program.is_none();
+            let sent = dumps.each_ref().map(|dump| dump.contains(&canary(space)));
+            assert_eq!(sent, [is_sent; 3], "{space} with {running} running");
         }
     }
 }
@@ -138,7 +118,7 @@ fn an_undelivered_erasure_is_named_until_the_space_is_sent() {
     laptop.ok(&format!("remote add {} --yes", remote.display()));
     let server = limit(&laptop, "team");
     let stale = || laptop.remotes()[0]["stale_copies"].take();
-    laptop.says(0, "sync", "diary (excluded by the server's limits)");
+    laptop.says(0, "sync", "diary (excluded)");
     assert_eq!(stale(), json!([]));
 
     // The remote has this removal already, so only the erasure makes its copy stale.
@@ -217,18 +197,14 @@ fn kept_limits_cover_the_folder_and_the_shared_memories_of_a_server() {
 
 #[test]
 #[ignore = "slow, but part of .ci/run"]
-fn only_a_plain_server_that_has_started_lifts_the_limits() {
+fn only_a_server_that_has_started_changes_the_limits() {
     let world = World::new();
     let laptop = world.machine("laptop");
     limit(&laptop, "team wiki").kill();
     let unit = laptop.ok("service --systemd");
     assert!(unit.contains(r#""serve" "--keep-limits""#) && !unit.contains("team"));
     assert!(laptop.ok("status").contains("serve --keep-limits"));
-    laptop.says(
-        0,
-        "invite --replicate team",
-        "serve --replicate team --keep-limits",
-    );
+    laptop.says(0, "invite --replicate team", "serve --keep-limits");
 
     let mut expected = limits(&laptop);
     expected["spaces"] = json!(["team"]);
@@ -245,7 +221,7 @@ fn only_a_plain_server_that_has_started_lifts_the_limits() {
         "--peer /nowhere".into(),
     ] {
         let output = laptop
-            .command(&format!("serve {options}"))
+            .command(&format!("serve --replicate other {options}"))
             .output()
             .unwrap();
         assert!(!output.status.success());
@@ -253,6 +229,8 @@ fn only_a_plain_server_that_has_started_lifts_the_limits() {
     }
 
     Served::start(&laptop.store, &[]).kill();
+    assert_eq!(limits(&laptop)["spaces"], json!(["team"]));
+    Served::start(&laptop.store, &["--lift-limits"]).kill();
     assert_eq!(limits(&laptop)["spaces"], json!(null));
     let log = fs::read_to_string(laptop.store.with_extension("log")).unwrap();
     assert!(
@@ -325,5 +303,78 @@ fn an_excluded_space_leaves_only_for_a_remote_or_a_folder_that_is_named() {
     laptop.says(0, "sync --space diary", &news);
     assert!(download(&laptop, &second).contains("Asthma"));
     let exchange = format!("exchange {}", stick.display());
-    laptop.says(0, &exchange, "sends them anyway: diary.");
+    laptop.says(0, &exchange, "until you run `placement add`: diary");
+    assert!(!download(&laptop, &stick).contains("Asthma"));
+    laptop.ok(&format!("--space diary {exchange}"));
+    assert!(download(&laptop, &stick).contains("Asthma"));
+}
+
+#[test]
+#[ignore = "slow, but part of .ci/run"]
+fn status_and_the_hook_name_what_a_limit_keeps_from_syncing() {
+    let world = World::new();
+    let laptop = world.machine("laptop");
+    laptop.ok("remember Likes tea");
+    laptop.ticket("share shop");
+    laptop.ok(&format!(
+        "remote add {} --yes",
+        folder(&world, "remote").display()
+    ));
+    assert!(!laptop.ok("recall").contains("cannot sync"));
+
+    limit(&laptop, "team").kill();
+    let start = laptop.ok("recall");
+    for notice in ["is excluded", "carry no shared memories"] {
+        laptop.says(0, "status", notice);
+        assert!(start.contains(notice), "{start}");
+    }
+}
+
+#[test]
+fn a_configuration_without_spaces_lifts_only_its_own_list() {
+    let directory = tempfile::tempdir().unwrap();
+    let list_after = |connect: &dyn Fn(&Store)| {
+        let store = Store::open(&directory).unwrap();
+        connect(&store);
+        let saved = store.cluster().saved_spaces().unwrap();
+        saved.list().map(|list| list[0].to_string())
+    };
+    let configure = |space: Option<&str>| {
+        let mut settings = ConnectionSettings::default();
+        settings.spaces = space.map(|space| vec![space.into()]);
+        list_after(&|store| store.cluster().connect_with(&settings).unwrap())
+    };
+    let call = |space: Option<&str>| {
+        let config = Config {
+            spaces: space.map(|space| vec![space.into()]),
+            ..Config::default()
+        };
+        list_after(&|store| store.cluster().connect_when_needed(config.clone()).unwrap())
+    };
+
+    assert_eq!(configure(Some("a")).unwrap(), "a");
+    assert_eq!(call(None).unwrap(), "a");
+    assert_eq!(configure(None), None);
+    assert_eq!(call(Some("b")).unwrap(), "b");
+    assert_eq!(configure(None).unwrap(), "b");
+}
+
+#[test]
+fn a_script_uploads_facts_to_another_cluster_only_with_yes() {
+    let world = World::new();
+    let (ada, ben) = (world.machine("ada"), world.machine("ben"));
+    let _served = Served::start(&ben.store, &[]);
+    let join = format!("join {}", ben.ok("invite").trim());
+    ada.says(2, "join", "without a terminal");
+
+    // A deleted fact keeps its text in the trash.
+    for change in ["remember Has diabetes", "remove --about User --yes"] {
+        ada.ok(change);
+        ada.says(2, &join, "nothing was uploaded");
+    }
+    assert!(!ben.ok("dump --all").contains("diabetes"));
+
+    ada.ok(&format!("{join} --yes"));
+    assert!(ben.ok("dump --all").contains("diabetes"));
+    ada.ok(&join);
 }

@@ -8,7 +8,7 @@ use crate::{Served, until};
 
 #[test]
 #[ignore = "slow"]
-fn the_choice_limits_an_assistant_but_not_the_list_of_memories() {
+fn the_choice_limits_an_assistant_and_the_list_of_memories() {
     let world = World::new();
     let desktop = world.machine("desktop");
     let _served = Served::start(&desktop.store, &[]);
@@ -41,7 +41,7 @@ fn the_choice_limits_an_assistant_but_not_the_list_of_memories() {
         assert!(
             dump.contains(&format!("public-{name}")) && !dump.contains(&format!("private-{name}"))
         );
-        assert!(laptop.ok("status").contains("shop"));
+        assert!(!laptop.ok("status").contains("shop"));
 
         laptop.ok("placement add diary");
         until("the added space has arrived", || {
@@ -54,7 +54,7 @@ fn the_choice_limits_an_assistant_but_not_the_list_of_memories() {
 
 #[test]
 #[ignore = "slow"]
-fn the_choice_limits_remotes_but_not_the_list_of_memories() {
+fn the_choice_limits_remotes_and_the_list_of_memories() {
     let world = World::new();
     let laptop = world.laptop();
     laptop.ticket("share shop");
@@ -64,14 +64,14 @@ fn the_choice_limits_remotes_but_not_the_list_of_memories() {
     desktop.ok("--space diary cite private-canary chat");
     desktop.ok("--space work cite public-canary chat");
     desktop.join(&format!("{} --replicate work", laptop.ticket("invite")));
-    desktop.ok("--memory shop get cart");
+    assert!(!desktop.ok("status").contains("shop"));
     desktop.ticket("share garden");
     assert!(!desktop.ok("status").contains("default"));
 
     laptop.ok("sync");
     let dump = laptop.ok("dump --all");
     assert!(dump.contains("public-canary") && !dump.contains("private-canary"));
-    assert!(laptop.ok("status").contains("garden"));
+    assert!(!laptop.ok("status").contains("garden"));
 
     desktop.ok("placement add diary");
     desktop.ok("sync");
@@ -108,6 +108,9 @@ fn remotes_leave_out_paused_spaces_and_follow_the_options_of_a_running_node() {
     assert_eq!(pushed(), [true, false, false]);
     Served::start(&laptop.store, &[]).kill();
     laptop.ok("sync");
+    assert_eq!(pushed(), [true, false, false]);
+    Served::start(&laptop.store, &["--lift-limits"]).kill();
+    laptop.ok("sync");
     assert_eq!(pushed(), [true, false, true]);
     assert_eq!(laptop.remotes()[0]["unsent_changes"], 0);
 
@@ -116,11 +119,7 @@ fn remotes_leave_out_paused_spaces_and_follow_the_options_of_a_running_node() {
         laptop.run(0, &format!("--space work {exchange}")).stderr,
         [] as [u8; 0]
     );
-    laptop.says(
-        0,
-        &exchange,
-        "\"diary\" is paused, but an exchange sends it",
-    );
+    laptop.says(0, &exchange, "paused, and therefore not shared: diary");
     assert_eq!(laptop.remotes().len(), 1);
     assert!(laptop.link().join("state.json").exists());
     assert_eq!(laptop.remotes()[0]["summary"], "ok, leaves out diary");
@@ -190,7 +189,7 @@ fn each_channel_allows_exactly_its_spaces() {
         (Channel::Peers, Some(&*option), "both named added"),
         (Channel::Remote, None, "chosen both added"),
         (Channel::Remote, Some(&*option), "both"),
-        (Channel::Exchange, None, "chosen both added paused"),
+        (Channel::Exchange, None, "chosen both added"),
         (Channel::Exchange, Some(&*option), "both named paused"),
     ] {
         let mut allowed = names("chosen both named added paused other .local");

@@ -366,7 +366,11 @@ fn joining_a_personal_cluster_names_the_keys_that_it_uploads() {
     let served = Served::start(&desk, &[]);
     let ticket = ok(&desk, &["invite", "--address", served.address()]);
 
-    let listed = messages(&team.bob, &["join", ticket.trim()]);
+    let refused = fails(&team.bob, 2, &["join", ticket.trim()]);
+    assert!(refused.contains("a ticket from `share`"), "{refused}");
+    assert!(!ok(&desk, &["status"]).contains("team"));
+
+    let listed = messages(&team.bob, &["join", ticket.trim(), "--yes"]);
     assert!(
         listed.contains("the keys of your shared memories (team)"),
         "{listed}"

@@ -570,7 +570,7 @@ fn a_membership_command_that_changes_nothing_does_not_start_a_cluster() {
 fn an_invite_for_one_space_is_refused_if_the_node_replicates_others() {
     let folder = tempfile::tempdir().unwrap();
     let store = store_with_spaces(folder.path(), "host");
-    for serve_options in [&[][..], &["--space", "default"]] {
+    for (serve_options, others) in [(&[][..], "all"), (&["--space", "default"], "default")] {
         let _served = Served::start(&store, serve_options);
         let key = fs::read(store.join("cluster.key")).unwrap();
 
@@ -578,7 +578,10 @@ fn an_invite_for_one_space_is_refused_if_the_node_replicates_others() {
         let message = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(2), "{message}");
         assert!(message.contains("covers the whole store"), "{message}");
-        assert!(message.contains("other spaces: default."), "{message}");
+        assert!(
+            message.contains(&format!("other spaces: {others}.")),
+            "{message}"
+        );
         assert_eq!(output.stdout, [] as [u8; 0]);
         assert_eq!(fs::read(store.join("cluster.key")).unwrap(), key);
     }
@@ -590,17 +593,16 @@ fn an_invite_lists_what_the_ticket_gives_access_to() {
     let store = store_with_spaces(folder.path(), "host");
     let listing = "including future spaces: default (1 pattern), team (1 pattern)\n";
 
-    // Without a running node, the next `serve` decides what is shared.
-    let message = messages(&store, &["--space", "team", "invite"]);
-    assert!(message.contains(listing), "{message}");
-    assert!(message.contains("--space has no effect"), "{message}");
-    assert!(
-        message.contains(&format!(
-            "run `consilience --store {} --space team serve`",
-            store.display()
-        )),
-        "{message}"
-    );
+    // Without a running node, the store saves the list.
+    let limited = store_with_spaces(folder.path(), "limited");
+    for args in [&["--space", "team", "invite"][..], &["invite"]] {
+        let message = messages(&limited, args);
+        assert!(
+            message.contains("replicates: team (1 pattern)"),
+            "{message}"
+        );
+        assert!(message.contains("`placement add`: default"), "{message}");
+    }
 
     // The variable is a default for other commands, and not a request to share one space.
     let _served = Served::start(&store, &[]);

@@ -356,7 +356,9 @@ fn the_web_ui_shows_unreachable_replicas_and_paused_spaces() {
 fn invite_and_join_respect_paused_and_added_spaces() {
     let mut guest = Node::start(&["red", "blue", "green"], &[]);
     ok(&guest.store, &["placement", "pause", "red", "green"]);
-    let message = messages(&guest.store, &["--space", "blue", "invite"]);
+    // The node would also share every future space.
+    fails(&guest.store, 2, &["--space", "blue", "invite"]);
+    let message = messages(&guest.store, &["invite"]);
     assert!(message.contains("spaces: blue (1 pattern)\n"), "{message}");
     assert!(message.contains("not shared: green (1 pattern), red"));
 

@@ -76,7 +76,7 @@ pub struct Serve {
     /// (see `exchange`). The folder gets the same spaces as peers
     ///
     /// Unlike a remote, this folder is not saved, and the health check does not cover it.
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "FOLDER", conflicts_with_all = ["replicate", "no_spaces"])]
     exchange: Option<PathBuf>,
     #[arg(long, hide = true)]
     no_gossip: bool,

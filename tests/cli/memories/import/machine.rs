@@ -149,7 +149,13 @@ impl Machine {
         let key = self.path("store/cluster.key");
         let exchange = ["exchange", folder.to_str().unwrap()];
         self.run(&exchange);
-        other.run(&[&exchange[..], &["--cluster-key", key.to_str().unwrap()]].concat());
+        other.run(
+            &[
+                &exchange[..],
+                &["--yes", "--cluster-key", key.to_str().unwrap()],
+            ]
+            .concat(),
+        );
         self.run(&exchange);
     }
 }

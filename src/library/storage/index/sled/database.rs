@@ -136,6 +136,8 @@ fn guard<T>(panics: &PanicGuard, run: impl FnOnce() -> sled::Result<T>) -> io::R
         Some(Err(error @ (sled::Error::Corruption { .. } | sled::Error::ReportableBug(_)))) => {
             Err(damaged(error))
         }
+        // The files were written with other settings, such as the segment size of disk format 1.
+        Some(Err(error @ sled::Error::Unsupported(_))) => Err(damaged(error)),
 
         // sled's own message is not meant for users.
         Some(Err(sled::Error::Io(error))) => Err(io::Error::new(

@@ -165,8 +165,9 @@ impl Since {
 #[derive(clap::Args)]
 pub struct Monitoring {
     /// Serve the web UI at this address: a port on 127.0.0.1 such as 9747, localhost:9747, or an IP
-    /// address and a port. /memories searches and edits facts. /mcp serves assistants, which
-    /// must send the token of --http-token, or else the one in the store's file http.token.
+    /// address and a port. Everything but /health and the metrics needs the token of --http-token,
+    /// or else the one in the store's file http.token. /memories?token=TOKEN searches and edits
+    /// facts. /mcp serves assistants, which send it as a bearer token.
     /// /metrics/summary is for Prometheus, and /metrics adds series for every space. /health
     /// returns 503 if this node cannot read or write its store, if patterns are lost, if a space
     /// fails to replicate, if a peer needs an upgrade, or if this node cannot join its configured
@@ -177,10 +178,10 @@ pub struct Monitoring {
     /// has been failing, for this many seconds [default: never, because machines sleep]
     #[arg(long, value_name = "SECONDS", requires = "http")]
     alarm_after: Option<u64>,
-    /// Require this token on all HTTP requests, as a bearer token or, except for /mcp, as
-    /// ?token=TOKEN. Mandatory for non-loopback addresses, where /health still gives its status
-    /// code without it. Prefer the environment variable, because other users can see the arguments
-    /// of a process
+    /// Require this token on all HTTP requests, even for /health and the metrics, as a bearer token
+    /// or, except for /mcp, as ?token=TOKEN. Mandatory for non-loopback addresses, where /health
+    /// still gives its status code without it. Prefer the environment variable, because other users
+    /// can see the arguments of a process
     #[arg(
         long,
         value_name = "TOKEN",

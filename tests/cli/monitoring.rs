@@ -12,7 +12,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
@@ -53,8 +53,20 @@ fn send(served: &Served, request: &str) -> (u16, String) {
     )
 }
 
+/// Returns the token that the server has saved in its store. There is none if it was given one.
+fn saved_token(served: &Served) -> Option<String> {
+    let store = Path::new(served.ready["store"].as_str()?);
+    fs::read_to_string(store.join("http.token")).ok()
+}
+
+/// Reads a page as its usual client does: monitoring has no token, and the owner has the saved one.
 pub fn get(served: &Served, path: &str) -> (u16, String) {
-    request(served, path, "Host: localhost\r\n")
+    let is_monitoring = path.starts_with("/health") || path.starts_with("/metrics");
+    let authorization = match saved_token(served) {
+        Some(token) if !is_monitoring => format!("Authorization: Bearer {token}\r\n"),
+        _ => String::new(),
+    };
+    request(served, path, &format!("Host: localhost\r\n{authorization}"))
 }
 
 fn health(served: &Served) -> (u16, Value) {
@@ -242,6 +254,53 @@ fn with_a_token_every_request_but_a_probe_needs_it() {
 }
 
 #[test]
+fn other_local_users_read_only_the_health_check_and_the_metrics() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    ok(&store, &["observe", "canary-id", "--text", "canary-text"]);
+    let served = Served::start(&store, &ANY_PORT);
+    let token = saved_token(&served).unwrap();
+    let as_other_user = |path: &str| request(&served, path, "Host: localhost\r\n");
+
+    for path in ["/health", "/metrics", "/metrics/summary"] {
+        let (status, body) = as_other_user(path);
+        assert!(status == 200 && !body.contains("canary"), "{path}: {body}");
+    }
+    let pages = "/ /memories /patterns /cluster.json /spaces.json /beliefs.json /patterns.json \
+        /episodes.json /history.json /memories.json /memory.json /deleted.json /sources.json \
+        /projects.json /version.json /syncing.json /preview.json /metrics/../memories.json";
+    for path in pages.split(' ') {
+        let (status, body) = as_other_user(path);
+        assert_eq!(status, 401, "{path}");
+        assert!(body.contains("consilience open"), "{path}: {body}");
+        assert_ne!(as_other_user(&format!("{path}?token={token}")).0, 401);
+    }
+
+    let log = fs::read_to_string(store.with_extension("log")).unwrap();
+    assert!(!format!("{} {log}", served.ready).contains(&token));
+}
+
+#[test]
+fn the_log_of_an_assistant_does_not_get_the_token() {
+    let folder = tempfile::tempdir().unwrap();
+    let [store, log] = ["store", "log"].map(|name| folder.path().join(name));
+    let mut command = consilience(&store);
+    command.arg("mcp").args(ANY_PORT).stdin(Stdio::piped());
+    command.stderr(fs::File::create(&log).unwrap());
+    let _server = Served {
+        process: command.spawn().unwrap(),
+        ready: Value::Null,
+    };
+
+    let read = || fs::read_to_string(&log).unwrap();
+    until("the log names the token's file", || {
+        read().contains("http.token")
+    });
+    let token = fs::read_to_string(store.join("http.token")).unwrap();
+    assert!(!read().contains(&token), "{}", read());
+}
+
+#[test]
 fn without_a_token_only_this_machine_is_served() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");
@@ -263,7 +322,7 @@ fn without_a_token_only_this_machine_is_served() {
     );
 
     let served = Served::start(&store, &ANY_PORT);
-    let status = |headers: &str| request(&served, "/cluster.json", headers).0;
+    let status = |headers: &str| request(&served, "/metrics", headers).0;
     for host in ["127.0.0.1", "localhost:80", "LOCALHOST"] {
         assert_eq!(status(&format!("Host: {host}\r\n")), 200, "{host}");
     }
@@ -341,6 +400,16 @@ fn slow_clients_and_oversized_requests_are_harmless() {
     drop(silent);
 }
 
+/// Returns the URL of a page, with the token if the server has saved one.
+pub fn page_url(served: &Served, path: &str) -> String {
+    let url = format!("{}{path}", served.ready["http"].as_str().unwrap());
+    match saved_token(served) {
+        Some(token) if path.contains('?') => format!("{url}&token={token}"),
+        Some(token) => format!("{url}?token={token}"),
+        None => url,
+    }
+}
+
 /// A page of a node's web UI, as rendered by a browser after its script has run.
 pub fn open_page(folder: &Path, served: &Served, path: &str) -> String {
     crate::assert_installed("chromium");
@@ -363,7 +432,7 @@ pub fn open_page(folder: &Path, served: &Served, path: &str) -> String {
         // The browser's sandbox does not work as root.
         browser.arg("--no-sandbox");
     }
-    let url = format!("{}{path}", served.ready["http"].as_str().unwrap());
+    let url = page_url(served, path);
     browser.args(["--virtual-time-budget=3000", "--dump-dom", &url]);
     let output = browser.output().unwrap();
     let page = String::from_utf8(output.stdout).unwrap();

@@ -399,7 +399,7 @@ fn changes_in_the_web_ui_require_its_token() {
 
 #[test]
 #[ignore = "needs Chromium"]
-fn a_page_offers_changes_only_with_the_token() {
+fn a_page_offers_changes_and_lists_topics() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");
     import(&store);
@@ -413,14 +413,9 @@ fn a_page_offers_changes_only_with_the_token() {
     assert_eq!(post(&served, &path, "", &correct).0, 200);
 
     let page = |path: &str| open_page(folder.path(), &served, path);
-    let read_only = page("memories?query=oolong");
+    let all = page("memories?query=oolong");
     assert!(
-        read_only.contains("Likes oolong") && !read_only.contains(">Correct<"),
-        "{read_only}"
-    );
-    let all = page(&format!("memories?query=oolong&token={token}"));
-    assert!(
-        all.contains(">Correct<") && all.contains(">Delete<"),
+        all.contains("Likes oolong") && all.contains(">Correct<") && all.contains(">Delete<"),
         "{all}"
     );
     let start = page("memories");

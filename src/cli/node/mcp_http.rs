@@ -24,7 +24,7 @@ pub fn instructions(server: &Server) -> Option<String> {
     let url = server.mcp_url()?;
     let place = match server.token_file() {
         Some(file) => file.display().to_string(),
-        None => "the URL above".to_owned(),
+        None => "--http-token, or else in the URL that a terminal shows".to_owned(),
     };
     Some(format!("MCP: {url}, with the bearer token in {place}"))
 }

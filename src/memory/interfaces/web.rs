@@ -43,7 +43,7 @@ use tokio::runtime::{self, Runtime};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use self::access::{Access, HEALTH_PATH, MCP_PATH, check};
+use self::access::{Access, HEALTH_PATH, MCP_PATH, METRICS_PATH, METRICS_SUMMARY_PATH, check};
 pub use self::access::{damaged_token_file, random_token};
 use self::api::Memories;
 use self::connections::accept;
@@ -99,7 +99,7 @@ impl fmt::Debug for Options {
 }
 
 impl Options {
-    /// Creates the settings for `address`, with no token, no alarm and no MCP.
+    /// Creates the settings for `address`, with the store's token, no alarm and no MCP.
     pub fn new(address: SocketAddr) -> Self {
         Self {
             address,
@@ -115,6 +115,7 @@ impl Options {
 /// A running HTTP server. Dropping it stops the server.
 pub struct Server {
     url: String,
+    cluster_url: String,
     memories_url: String,
     mcp_url: Option<String>,
     token_file: Option<PathBuf>,
@@ -130,8 +131,8 @@ impl fmt::Debug for Server {
 impl Server {
     /// Starts the server. `folder` is the directory of `store`, and `node` names this node.
     ///
-    /// Without a token in `options`, reads are open. Changes and MCP need a token that is kept in
-    /// the store directory, so that it survives restarts.
+    /// Without a token in `options`, the health check and the metrics are open. Everything else
+    /// needs a token that is kept in the store directory, so that it survives restarts.
     ///
     /// Fails if the address cannot be bound, or if the token is invalid or is required but missing.
     pub fn start(store: &Store, folder: &Path, node: &str, options: Options) -> Result<Self> {
@@ -147,6 +148,7 @@ impl Server {
         let url = format!("{origin}/");
         let mcp_url = options.mcp.is_some().then(|| format!("{origin}{MCP_PATH}"));
         let token_file = access.token_file().map(Path::to_owned);
+        let cluster_url = format!("{url}?token={}", access.token());
         let memories_url = format!("{url}memories?token={}", access.token());
 
         let monitor = Arc::new(Monitor::new(store, node, options.alarm_after)?);
@@ -163,8 +165,8 @@ impl Server {
             .route("/", get(async || Html(cluster_page())))
             .route("/cluster.json", get(cluster))
             .route(HEALTH_PATH, get(health))
-            .route("/metrics", metrics_page(Monitor::metrics))
-            .route("/metrics/summary", metrics_page(Monitor::metrics_summary))
+            .route(METRICS_PATH, metrics_page(Monitor::metrics))
+            .route(METRICS_SUMMARY_PATH, metrics_page(Monitor::metrics_summary))
             .route("/memories", get(start_page))
             .route("/patterns", get(async || Html(patterns_page())))
             .route("/spaces.json", reading(Memories::spaces))
@@ -202,6 +204,7 @@ impl Server {
         });
         Ok(Self {
             url,
+            cluster_url,
             memories_url,
             mcp_url,
             token_file,
@@ -209,12 +212,17 @@ impl Server {
         })
     }
 
-    /// Returns the URL of the cluster page.
+    /// Returns the URL of the server without the token, so that it is safe to log.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// Returns the URL of the memories page, including the token that authorizes changes.
+    /// Returns the URL of the cluster page, including the token.
+    pub fn cluster_url(&self) -> &str {
+        &self.cluster_url
+    }
+
+    /// Returns the URL of the memories page, including the token.
     pub fn memories_url(&self) -> &str {
         &self.memories_url
     }

@@ -4,15 +4,12 @@ use consilience::{Observation, Store};
 use serde_json::json;
 
 use super::browser::Browser;
-use crate::monitoring::{ANY_PORT, get};
+use crate::monitoring::{ANY_PORT, get, page_url};
 use crate::patterns::writers::three_writers;
 use crate::{Served, ok};
 
 fn open(served: &Served) -> Browser {
-    Browser::open(&format!(
-        "{}memories",
-        served.ready["http"].as_str().unwrap()
-    ))
+    Browser::open(&page_url(served, "memories"))
 }
 
 #[test]

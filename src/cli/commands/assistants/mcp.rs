@@ -5,6 +5,7 @@
 //! until the client disconnects or a signal arrives.
 
 use std::ffi::OsString;
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -268,7 +269,15 @@ fn serve_web_ui(
     }
 
     if let Ok(Some(server)) = &started {
-        say!("to view and edit facts: {}", server.memories_url());
+        // Assistants copy stderr to logs, which other users may be able to read.
+        if io::stderr().is_terminal() {
+            say!("to view and edit facts: {}", server.memories_url());
+        } else {
+            say!(
+                "to view and edit facts: {}memories?token=TOKEN",
+                server.url()
+            );
+        }
         if let Some(instructions) = mcp_http::instructions(server) {
             say!("{instructions}");
         }

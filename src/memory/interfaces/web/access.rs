@@ -31,16 +31,24 @@ pub const MCP_PATH: &str = "/mcp";
 
 /// The path of the health check.
 pub const HEALTH_PATH: &str = "/health";
+/// The path of the metrics with series for every space.
+pub const METRICS_PATH: &str = "/metrics";
+/// The path of the metrics whose size does not depend on the number of spaces.
+pub const METRICS_SUMMARY_PATH: &str = "/metrics/summary";
+/// The only paths that can be read without a token. Every account of the machine can connect to a
+/// loopback address, so these must show no texts, and no ids of patterns.
+const MONITORING_PATHS: [&str; 3] = [HEALTH_PATH, METRICS_PATH, METRICS_SUMMARY_PATH];
 
 /// Minimum token length. Shorter tokens could be guessed.
 const MIN_TOKEN_LEN: usize = 16;
 
 /// The access policy of the server.
 pub struct Access {
-    /// The loopback address at which reads need no token. `None` if the user supplied a token.
+    /// The loopback address at which [`MONITORING_PATHS`] need no token. `None` if the user
+    /// supplied a token.
     local: Option<IpAddr>,
     /// Whether the status code of the health check needs no token, which the probes of
-    /// orchestrators cannot send. On loopback, a user supplies a token only to protect all reads.
+    /// orchestrators cannot send. On loopback, a user supplies a token to protect monitoring too.
     answers_probes: bool,
     /// The token that all other requests must present.
     token: String,
@@ -82,7 +90,7 @@ impl Access {
         Err(Error::new(ErrorKind::Usage, message))
     }
 
-    /// Returns the token that authorizes changes.
+    /// Returns the token that authorizes requests.
     pub fn token(&self) -> &str {
         &self.token
     }
@@ -113,7 +121,10 @@ impl Access {
                 .and_then(|value| value.to_str().ok())
         };
         let is_read = is_read(request);
-        if let Some(ip) = self.local.filter(|_| is_read) {
+        if let Some(ip) = self.local
+            && is_read
+            && MONITORING_PATHS.contains(&request.uri().path())
+        {
             // Check the Host header to prevent DNS rebinding.
             let host = header(header::HOST).and_then(|host| host.parse::<Authority>().ok());
             // The header is optional in HTTP/1.0, but browsers always send it.
@@ -136,7 +147,10 @@ impl Access {
             return Some(refusal.into_response());
         }
 
-        self.require_token(given_token(request), "missing or invalid token\n")
+        let message = "missing or invalid token: run `consilience open`, or add ?token=TOKEN to \
+            this URL, with the value of --http-token, or else of the file http.token in the store \
+            directory\n";
+        self.require_token(given_token(request), message)
     }
 
     /// Applies the policy of the MCP endpoint: no foreign origin, and the token in the
@@ -221,8 +235,8 @@ pub fn random_token() -> io::Result<String> {
     Ok(format!("{:032x}", u128::from_ne_bytes(bytes)))
 }
 
-/// Reads the token that authorizes changes from the store directory, creating it if needed, and
-/// returns it with its file. If the directory is not writable, each call returns a new token.
+/// Reads the token from the store directory, creating it if needed, and returns it with its file.
+/// If the directory is not writable, each call returns a new token.
 fn load_or_create_token(folder: &Path) -> io::Result<(String, Option<PathBuf>)> {
     let path = folder.join(TOKEN_FILE);
     let read = || {

@@ -1,7 +1,6 @@
 // Adding, correcting, deleting, restoring and erasing facts.
 
-// Edits apply on all machines. They require the token, which is only in the URL that the CLI prints.
-const canEdit = () => urlParams().has('token');
+// Edits apply on all machines.
 const post = (path, body) => fetchJson(buildUrl(path), { method: 'POST', body: JSON.stringify(body) });
 const postChange = (place, body) => post('change.json', { ...placeParams(place), ...body });
 
@@ -71,7 +70,7 @@ function showAddForm({ space_names, space_for_additions }) {
   const space = [select.value, listed].find(name => names.includes(name)) ?? space_for_additions;
   setOptions(select, names, space);
   showAddMemories();
-  $('add').hidden = !canEdit();
+  $('add').hidden = false;
 }
 
 // Replaces all versions of a fact. Fails if they are no longer the ones in `details`.
@@ -137,7 +136,6 @@ function addEditButtons(row, memory, details) {
   const { pattern, is_fact } = memory;
   const buttons = row.querySelector('.buttons');
   buttons.replaceChildren();
-  if (!canEdit()) return;
   buttons.hidden = false;
   if (isShared(memory)) add(buttons, 'p', `Changes affect all members of ${memory.memory}.`, { className: 'quiet small' });
   if (is_fact) {
@@ -224,7 +222,7 @@ function showTopicButtons(about, memories) {
   const [first] = memories;
   const place = first?.memory_id ? first : { space: urlParams().get('space') };
   const isMixed = !!place.memory_id && memories.some(({ memory_id, space }) => memory_id !== first.memory_id || space !== first.space);
-  const isOffered = !!about && !!first && canEdit();
+  const isOffered = !!about && !!first;
   $('forget').hidden = $('erase-topic').hidden = !isOffered || isMixed;
   $('topic-note').hidden = !isOffered || !place.memory_id;
   $('topic-note').textContent = isMixed ? 'These facts are stored in several places. To delete or erase them, open the topic from one of them.'

@@ -87,7 +87,7 @@ async function showDetails(item, memory) {
       addHighlighted(full, text);
       full.scrollTop = (full.querySelector('mark')?.offsetTop ?? 0) - full.offsetTop;
     }
-    if (other_texts.shown.length && memory.is_fact && canEdit()) {
+    if (other_texts.shown.length && memory.is_fact) {
       addVersions(item.querySelector('.versions'), memory, details);
     } else if (other_texts.shown.length) {
       const others = row('Other versions');
@@ -142,7 +142,6 @@ function showDeleted({ node, deleted }) {
     const origin = add(row, 'p', '', { className: 'quiet small' });
     addBadge(origin, place);
     join(origin, [`deleted ${time(at)}`, formatSession(by)]);
-    if (!canEdit()) continue;
     const patterns = group.map(memory => memory.pattern);
     const scope = group.length > 1 ? ` all ${group.length}` : '';
     addButton(row, actionLabel(`Restore${scope}`, place), restoreAction(place, patterns));

@@ -9,6 +9,7 @@ mod hosts;
 mod key_histories;
 mod keys;
 mod limits;
+mod logins;
 mod lost_files;
 mod repository;
 mod saved_spaces;
@@ -55,7 +56,7 @@ impl World {
         let home = self.path().join(name);
         fs::create_dir(&home).unwrap();
         let configuration = format!(
-            "[url \"file://{}/\"]\ninsteadOf = {HOST}\ninsteadOf = https://t0ken@git.example.invalid/\n\
+            "[url \"file://{}/\"]\ninsteadOf = {HOST}\n\
              [user]\nname = {name}\nemail = {name}@example.com\n",
             self.path().display()
         );

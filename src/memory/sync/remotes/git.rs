@@ -12,6 +12,7 @@ mod account;
 mod checkout;
 mod command;
 mod failure;
+mod login;
 mod repository;
 mod tree;
 

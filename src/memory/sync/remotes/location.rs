@@ -227,6 +227,35 @@ pub fn redact(url: &str, text: &str) -> String {
         .replace(&format!("{user}@"), "")
 }
 
+/// The credentials in an HTTP URL, decoded.
+pub struct Login {
+    /// The scheme, host and port of the only server that may receive them.
+    pub origin: String,
+    /// The name of an account or, without a password, possibly a token.
+    pub user: String,
+    pub password: Option<String>,
+}
+
+impl Login {
+    /// Returns `None` unless `url` is an HTTP URL with a user part.
+    pub fn of(url: &str) -> Option<Self> {
+        let url = Url::split(url).filter(Url::is_http)?;
+        let mut parts = url.credentials()?.splitn(2, ':').map(percent_decode);
+        Some(Self {
+            origin: format!("{}://{}", url.scheme?, url.host),
+            user: parts.next()?,
+            password: parts.next(),
+        })
+    }
+}
+
+fn percent_decode(text: &str) -> String {
+    // Only in a form do these characters have a meaning.
+    let field = format!("={}", text.replace('+', "%2B").replace('&', "%26"));
+    let fields = form_urlencoded::parse(field.as_bytes());
+    fields.map(|(_, value)| value).collect()
+}
+
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {

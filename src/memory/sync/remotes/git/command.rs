@@ -14,12 +14,13 @@ use std::time::{Duration, Instant};
 
 use itertools::Itertools;
 
-use super::failure::{Cause, Failure};
+use super::failure::{Cause, Failure, is_wrong_password};
+use super::login::{self, Password};
 use super::tree::{ENTRIES_MAX, LISTED_BYTES_MAX};
 use crate::error::{Context, Error, ErrorKind, Result, require};
 use crate::platform::child::{kill_with_descendants, without_terminal};
 use crate::platform::owner::run_as_owner_of;
-use crate::sync::remotes::location::{SCHEMES, redact};
+use crate::sync::remotes::location::{Login, SCHEMES, redact};
 
 /// The name of the bare repository in a link's directory.
 pub const CACHE: &str = "git";
@@ -140,8 +141,25 @@ impl Git<'_> {
 
     /// Runs a command that contacts the server. Its failure is [`ErrorKind::Unreachable`].
     pub fn transfer(&self, options: &[&str], refs: &[&str]) -> Result<String> {
-        let arguments = [options, &["--", self.url], refs].concat();
-        read_text(self.run(&arguments, Stdio::null(), Mode::Transfer)?)
+        let Some(login) = Login::of(self.url) else {
+            let arguments = [options, &["--", self.url], refs].concat();
+            return read_text(self.run(&arguments, Stdio::null(), Mode::Transfer)?);
+        };
+
+        let url = redact(self.url, self.url);
+        let arguments = [options, &["--", &url], refs].concat();
+        let attempt = |password| {
+            let mut command = self.command(Mode::Transfer);
+            login::configure(&mut command, &login, password);
+            read_text(self.execute(command, &arguments, Stdio::null(), Mode::Transfer)?)
+        };
+        // A name alone is a token or an account. Git, too, tries both in this order.
+        match attempt(Password::FromUrl) {
+            Err(error) if login.password.is_none() && is_wrong_password(&error) => {
+                attempt(Password::FromUser)
+            }
+            result => result,
+        }
     }
 
     fn command(&self, mode: Mode) -> Command {
@@ -208,10 +226,19 @@ impl Git<'_> {
     }
 
     fn run(&self, arguments: &[&str], input: Stdio, mode: Mode) -> Result<File> {
+        self.execute(self.command(mode), arguments, input, mode)
+    }
+
+    fn execute(
+        &self,
+        mut command: Command,
+        arguments: &[&str],
+        input: Stdio,
+        mode: Mode,
+    ) -> Result<File> {
         let mut stdout = self.temporary_file()?;
         let stderr = self.temporary_file()?;
-        let mut child = self
-            .command(mode)
+        let mut child = command
             .args(arguments)
             .stdin(input)
             .stdout(stdout.try_clone()?)

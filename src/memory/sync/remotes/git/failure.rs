@@ -10,6 +10,8 @@ use crate::support::text::shorten;
 
 /// The longest error message, in characters.
 const MESSAGE_MAX: usize = 400;
+/// Git's wording when an HTTP server answers a name and a password with 401.
+const WRONG_PASSWORD: &str = "Authentication failed";
 
 /// Why a git command has failed.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -36,7 +38,7 @@ const WORDINGS: [(&str, Cause); 15] = [
     ("ssh: connect to host", Cause::NoAnswer),
     ("ssh: Could not resolve hostname", Cause::NoAnswer),
     ("Could not read from remote repository", Cause::Login),
-    ("Authentication failed", Cause::Login),
+    (WRONG_PASSWORD, Cause::Login),
     ("terminal prompts disabled", Cause::Login),
     ("The requested URL returned error: 40", Cause::Login),
     ("fatal: repository '", Cause::Login),
@@ -120,6 +122,11 @@ pub fn is_refused_login(error: &Error) -> bool {
         let message = failure.message.to_lowercase();
         failure.cause == Cause::Login && REFUSALS.iter().any(|words| message.contains(words))
     })
+}
+
+/// Whether an HTTP server has asked for other credentials than those that git has sent.
+pub fn is_wrong_password(error: &Error) -> bool {
+    Failure::behind(error).is_some_and(|failure| failure.message.contains(WRONG_PASSWORD))
 }
 
 /// Whether an askpass program has failed, as it does when the user dismisses its prompt. ssh does

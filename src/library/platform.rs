@@ -19,7 +19,7 @@ mod unix;
 mod windows;
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 
@@ -35,9 +35,10 @@ use self::unix as system;
 use self::windows as system;
 pub use system::{
     Directory, Listener, Stream, bad_sector_error, boot_id, create_file, create_private_directory,
-    explain_denial, file_info, free_space, host_name, is_bad_sector, is_private, is_suspended,
-    locking_process, open, open_files_max, path_info, pin_change_time, read_at, sync_data,
-    sync_file, sync_path, try_lock, unlock, write_at,
+    create_store_directory, explain_denial, file_info, free_space, host_name, is_bad_sector,
+    is_exposed, is_private, is_suspended, locking_process, open, open_files_max, open_store_file,
+    path_info, pin_change_time, read_at, restrict, sync_data, sync_file, sync_path, try_lock,
+    unlock, write_at,
 };
 
 /// Whether an outbound connection can use the port on which the process listens, which helps peers
@@ -115,6 +116,26 @@ pub fn write_all_at(file: &File, mut bytes: &[u8], mut position: u64) -> io::Res
         }
     }
     Ok(())
+}
+
+/// Like [`fs::create_dir_all`], but each new directory gets [`Visibility::Store`].
+pub fn create_store_directories(path: &Path) -> io::Result<()> {
+    if path.as_os_str().is_empty() || path.is_dir() {
+        return Ok(());
+    }
+    if let Some(parent) = path.parent() {
+        create_store_directories(parent)?;
+    }
+    match create_store_directory(path) {
+        // Another process was faster.
+        Err(_) if path.is_dir() => Ok(()),
+        result => result,
+    }
+}
+
+/// Like [`fs::write`], but a new file gets [`Visibility::Store`].
+pub fn write_store_file(path: &Path, content: &str) -> io::Result<()> {
+    open_store_file(File::options().write(true).truncate(true), path)?.write_all(content.as_bytes())
 }
 
 /// Makes the creation, renaming and deletion of the files in a directory durable.

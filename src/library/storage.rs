@@ -51,3 +51,4 @@ pub use reader::Reader;
 pub use sharing::lock;
 pub use space::{SpaceReplica, SpaceStorage};
 pub use unknown_records::has_unknown_records;
+pub use upgrade::permissions::restrict_permissions;

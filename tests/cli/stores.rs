@@ -18,6 +18,7 @@ mod files;
 mod formats;
 #[cfg(unix)]
 mod limits;
+mod permissions;
 pub mod processes;
 mod restores;
 #[cfg(target_os = "linux")]

@@ -5,6 +5,9 @@
 pub enum Visibility {
     /// Only the current user.
     Private,
+    /// The current user, and the group if it can write the directory. Such a group can replace any
+    /// file there anyway, and may take turns in using a store. On Windows, only the current user.
+    Store,
     /// Whoever the umask allows, or on Windows, the permissions of the directory.
     Default,
 }

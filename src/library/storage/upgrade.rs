@@ -1,7 +1,8 @@
-//! Converts what the disk formats before 5 have left in the log and the index.
+//! Converts what the disk formats before 5 have left in a store.
 //!
 //! | module | finds | runs |
 //! |---|---|---|
+//! | `permissions` | a log that other users can read | before the log is opened |
 //! | `sled_files` | sled's files in the index directory itself | before the index is opened |
 //! | `log_start` | a log that does not record its start | when the log is opened |
 //!
@@ -18,4 +19,5 @@
 //! marked as lacking entries are not converted here: see `replica/repair.rs` in the CRDT's crate.
 
 pub mod log_start;
+pub mod permissions;
 pub mod sled_files;

@@ -232,9 +232,7 @@ impl DirectoryLock {
     fn open(directory: &Path) -> Result<File> {
         ensure_directory(directory)?;
         let path = directory.join("LOCK");
-        let mut options = File::options();
-        options.write(true).create(true).truncate(false);
-        options.open(&path).context(path.display())
+        platform::open_store_file(File::options().write(true), &path).context(path.display())
     }
 }
 

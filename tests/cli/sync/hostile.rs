@@ -727,6 +727,10 @@ fn other_users_cannot_use_an_open_store() {
         .args(SERVE);
     let _served = Served::run(serve.env("CONSILIENCE_STORE", &store), Stdio::null());
     ok(&store, &["cite", "pattern", "episode"]);
+    // The store's files are private. Open them up, so that only the socket keeps the user out.
+    let mut chmod = Command::new("chmod");
+    chmod.args(["-R", "a+rwX", "FORMAT", "LOCK", "log"]);
+    assert!(chmod.current_dir(&store).status().unwrap().success());
     let mut other = Command::new(&program);
     other
         .env("CONSILIENCE_STORE", &store)

@@ -1,16 +1,20 @@
 //! Files and locks on Linux and macOS.
 
-use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
+use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use rustix::fs::{FlockOperation, Mode, OFlags, flock, fsync, openat, statvfs};
+use rustix::fs::{CWD, FlockOperation, Mode, OFlags, flock, fsync, openat, statvfs};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{Resource, getrlimit};
 
 use crate::platform::types::{FileInfo, Lock, Visibility};
+
+const OTHERS: u32 = 0o007;
+const GROUP_AND_OTHERS: u32 = 0o077;
+const GROUP_WRITES: u32 = 0o020;
 
 /// An open directory.
 #[derive(Debug)]
@@ -47,13 +51,23 @@ pub fn open_files_max() -> usize {
     })
 }
 
+/// Returns the permissions that `path` must not have. The umask can take away more.
+fn denied_bits(path: &Path, visibility: Visibility) -> u32 {
+    let can_group_write = || {
+        // The parent of a bare name is empty.
+        let directory = path.parent().unwrap_or(path).join(".");
+        fs::metadata(directory).is_ok_and(|directory| directory.mode() & GROUP_WRITES != 0)
+    };
+    match visibility {
+        Visibility::Default => 0,
+        Visibility::Store if can_group_write() => OTHERS,
+        Visibility::Store | Visibility::Private => GROUP_AND_OTHERS,
+    }
+}
+
 /// Creates a file for reading and writing. Fails if it exists.
 pub fn create_file(path: &Path, visibility: Visibility) -> io::Result<File> {
-    // The mode is still subject to the umask.
-    let mode = match visibility {
-        Visibility::Private => 0o600,
-        Visibility::Default => 0o666,
-    };
+    let mode = 0o666 & !denied_bits(path, visibility);
     let mut options = OpenOptions::new();
     options.read(true).write(true).create_new(true).mode(mode);
     options.open(path)
@@ -64,9 +78,36 @@ pub fn create_private_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(path)
 }
 
+/// Creates one directory with [`Visibility::Store`].
+pub fn create_store_directory(path: &Path) -> io::Result<()> {
+    let mode = 0o777 & !denied_bits(path, Visibility::Store);
+    DirBuilder::new().mode(mode).create(path)
+}
+
+/// Opens a file, and creates it with [`Visibility::Store`] if it is missing.
+pub fn open_store_file(options: &OpenOptions, path: &Path) -> io::Result<File> {
+    let mode = 0o666 & !denied_bits(path, Visibility::Store);
+    options.clone().create(true).mode(mode).open(path)
+}
+
+/// Whether a file or directory allows more than [`Visibility::Store`]. A symbolic link does.
+pub fn is_exposed(path: &Path) -> bool {
+    let denied = denied_bits(path, Visibility::Store);
+    fs::symlink_metadata(path).is_ok_and(|found| found.mode() & denied != 0)
+}
+
+/// Takes away the permissions that exceed [`Visibility::Store`]. Fails for a symbolic link, which
+/// could lead anywhere.
+pub fn restrict(path: &Path) -> io::Result<()> {
+    // Opening a named pipe would block.
+    let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
+    let file = File::from(retry_on_intr(|| openat(CWD, path, flags, Mode::empty()))?);
+    let mode = file.metadata()?.mode() & 0o7777 & !denied_bits(path, Visibility::Store);
+    file.set_permissions(Permissions::from_mode(mode))
+}
+
 /// Whether only its owner can access a file or directory.
 pub fn is_private(path: &Path) -> io::Result<bool> {
-    const GROUP_AND_OTHERS: u32 = 0o077;
     Ok(fs::metadata(path)?.mode() & GROUP_AND_OTHERS == 0)
 }
 

@@ -108,6 +108,33 @@ pub fn create_private_directory(path: &Path) -> io::Result<()> {
     check(unsafe { CreateDirectoryW(path.as_ptr(), &raw const attributes) })
 }
 
+/// Creates one directory with [`Visibility::Store`].
+pub fn create_store_directory(path: &Path) -> io::Result<()> {
+    create_private_directory(path)
+}
+
+/// Opens a file, and creates it with [`Visibility::Store`] if it is missing.
+pub fn open_store_file(options: &OpenOptions, path: &Path) -> io::Result<File> {
+    match open(options, path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        result => return result,
+    }
+    match create_file(path, Visibility::Store) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        _ => open(options, path),
+    }
+}
+
+/// Returns `false`, because an existing access control list is left to the user.
+pub fn is_exposed(_path: &Path) -> bool {
+    false
+}
+
+/// Fails: see [`is_exposed`].
+pub fn restrict(_path: &Path) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 /// Reads from a position of the file, and returns the number of bytes read.
 pub fn read_at(file: &File, buffer: &mut [u8], position: u64) -> io::Result<usize> {
     file.seek_read(buffer, position)

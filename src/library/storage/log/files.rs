@@ -166,7 +166,7 @@ pub struct LogDirectory {
 impl LogDirectory {
     /// Opens the directory, creating it if it is missing.
     pub fn open(path: &Path) -> io::Result<Self> {
-        fs::create_dir_all(path)?;
+        platform::create_store_directories(path)?;
         // An earlier process may have created these directories and files, and crashed before
         // syncing them.
         let path = path.canonicalize()?;

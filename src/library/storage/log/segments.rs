@@ -160,9 +160,9 @@ impl Segments {
     pub fn create(&self, start: Position) -> io::Result<()> {
         // An earlier attempt may have left an empty file.
         let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(true);
+        options.read(true).write(true).truncate(true);
         let path = self.file_path(start)?;
-        let file = options.open(&path)?;
+        let file = platform::open_store_file(&options, &path)?;
         let created = platform::sync_file(&file)
             .and_then(|()| self.directory.sync())
             .and_then(|()| self.state_mut().activate(start, file));

@@ -114,7 +114,8 @@ fn open_with_retry(directory: &Path, panics: impl Fn() -> PanicGuard) -> io::Res
 }
 
 fn open(directory: &Path, panics: PanicGuard) -> io::Result<Table> {
-    fs::create_dir_all(directory)?;
+    // sled creates its own files with the default permissions.
+    platform::create_store_directories(directory)?;
     // Left by a crash, such a file would keep sled from ever opening again.
     directory::delete(directory, |entry| {
         entry.extension() == Some("generating".as_ref())

@@ -107,7 +107,7 @@ def show_memories(folder: Path) -> None:
         for _ in range(50):
             time.sleep(0.1)
             try:
-                urlopen(f"http://{PAGE}/memories").close()
+                urlopen(f"http://{PAGE}/metrics").close()
                 break
             except OSError:
                 continue

@@ -365,7 +365,7 @@ impl Exchanger {
             && !outcome.has_outdated_key
         {
             // The time is only for display, and the store may be read-only.
-            let _ = fs::write(directory.join(LAST_EXCHANGE), "");
+            let _ = crate::platform::write_store_file(&directory.join(LAST_EXCHANGE), "");
         }
         if progress.iter().all(|request| request.is_complete) {
             return Ok(outcome);

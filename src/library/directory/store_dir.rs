@@ -307,7 +307,7 @@ fn write_format(directory: &Path, state: &State) -> io::Result<()> {
     replace_file(
         &directory.join("FORMAT"),
         false,
-        Visibility::Default,
+        Visibility::Store,
         |file| {
             let fields = format!(
                 "{MAGIC}\nformat {format}\nreplica {replica:016x}\nlog {log:016x}\n{moved}{incarnations}boot {boot}\nfile {}\n",
@@ -482,8 +482,8 @@ fn parent(path: &Path) -> &Path {
 pub fn lock(directory: &Path) -> Result<(LockFile, bool)> {
     let path = directory.join("LOCK");
     let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(false);
-    let (file, is_read_only) = match platform::open(&options, &path) {
+    options.read(true).write(true);
+    let (file, is_read_only) = match platform::open_store_file(&options, &path) {
         Err(error) if matches!(error.kind(), Io::PermissionDenied | Io::ReadOnlyFilesystem) => {
             // A read-only copy may have no `LOCK` file.
             (

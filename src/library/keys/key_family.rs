@@ -169,7 +169,7 @@ impl FamilyKey {
         for rival in rivals.iter().rev().take(2) {
             let path = directory.join(&rival.name);
             if !path.exists() {
-                fs::create_dir_all(&directory)?;
+                platform::create_store_directories(&directory)?;
                 platform::sync_directory(store)?;
                 replace_file(&path, false, Visibility::Private, |_| Vec::new())?;
             }

@@ -65,7 +65,7 @@ pub fn has_run_node(directory: &Path) -> bool {
 pub fn record_exchange(directory: &Path) -> io::Result<()> {
     let path = directory.join(KEY_IN_USE);
     if is_marked(directory) && !path.exists() {
-        fs::write(path, "")?;
+        crate::platform::write_store_file(&path, "")?;
     }
     Ok(())
 }

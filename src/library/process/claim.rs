@@ -60,8 +60,8 @@ impl Claim {
 
     fn lock(&self) -> io::Result<()> {
         let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false);
-        let file = LockFile::new(platform::open(&options, &self.path)?);
+        options.read(true).write(true);
+        let file = LockFile::new(platform::open_store_file(&options, &self.path)?);
         if !file.try_lock(Lock::Exclusive)? {
             return Ok(());
         }

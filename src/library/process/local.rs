@@ -78,6 +78,10 @@ impl Local {
         let context = |error: io::Error| {
             Error::from(error).context(&format!("cannot open {}", store_dir.folder().display()))
         };
+        if !store_dir.is_read_only() {
+            crate::storage::restrict_permissions(store_dir.folder());
+        }
+
         let log = store_dir.folder().join("log");
         let index = store_dir.folder().join("index");
         let open = if store_dir.is_read_only() {

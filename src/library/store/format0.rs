@@ -233,7 +233,7 @@ fn convert(folder: &Path) -> Result<()> {
     delete(&copy)?;
     delete(&new.join(PANICKED))?;
     if !is_complete {
-        fs::create_dir(new.join(BACKUP_DIR))?;
+        platform::create_store_directory(&new.join(BACKUP_DIR))?;
         if_found(fs::copy(
             folder.join("FORMAT"),
             new.join(BACKUP_DIR).join("FORMAT"),

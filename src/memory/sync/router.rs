@@ -83,7 +83,7 @@ fn keep_open(
                 let _ = if external_port == port {
                     fs::remove_file(port_file)
                 } else {
-                    fs::write(port_file, external_port.to_string())
+                    consilience::platform::write_store_file(port_file, &external_port.to_string())
                 };
                 (publish(current.insert(mapping), address_file), RENEW)
             }

@@ -271,7 +271,7 @@ fn print_ready(store: &Store, http: Option<&Server>, cli: &Cli) -> Result<()> {
         "to add a machine: consilience --store {folder} invite"
     )?;
     if let Some(server) = http {
-        writeln!(Stdout, "cluster status: {}", server.url())?;
+        writeln!(Stdout, "cluster status: {}", server.cluster_url())?;
         writeln!(Stdout, "view and edit memories: {}", server.memories_url())?;
         if let Some(instructions) = mcp_http::instructions(server) {
             writeln!(Stdout, "{instructions}")?;

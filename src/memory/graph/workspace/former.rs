@@ -27,7 +27,8 @@ pub fn track(repository: &Repository, remote: &Remote, store_directory: &Path) -
     for &id in &remote.ids {
         if ids.insert(id) && store_directory.is_dir() {
             let file = directory.join(format!("{id:012x}"));
-            let _ = fs::create_dir_all(&directory).and_then(|()| File::create(file));
+            let _ = consilience::platform::create_store_directories(&directory)
+                .and_then(|()| File::create(file));
         }
     }
     // The remote may have changed before this version first ran.

@@ -209,7 +209,7 @@ impl Session {
             return Ok(());
         };
         if !self.path.exists() {
-            fs::create_dir_all(directory)?;
+            consilience::platform::create_store_directories(directory)?;
             delete_expired(directory)?;
         }
 

@@ -25,13 +25,11 @@ pub struct AddressFile {
 impl AddressFile {
     /// Marks this process as the publisher, and discards the address of a killed one.
     pub fn claim(directory: &Path) -> io::Result<Self> {
-        let lock = File::options()
-            .read(true)
-            .write(true)
-            .truncate(false)
-            .create(true)
-            .open(directory.join(LOCK_FILE))
-            .map(LockFile::new)?;
+        let lock = platform::open_store_file(
+            File::options().read(true).write(true),
+            &directory.join(LOCK_FILE),
+        )
+        .map(LockFile::new)?;
         if !is_locked(&lock) {
             let _ = fs::remove_file(directory.join(ADDRESS_FILE));
         }
@@ -50,7 +48,7 @@ impl AddressFile {
     pub fn write(&self, address: &str) -> io::Result<()> {
         let path = self.directory.join(ADDRESS_FILE);
         let temporary = path.with_extension("new");
-        fs::write(&temporary, address)?;
+        platform::write_store_file(&temporary, address)?;
         platform::rename(&temporary, &path)
     }
 

@@ -200,7 +200,8 @@ impl ImportLedger {
             return Ok(());
         }
 
-        fs::create_dir_all(&self.directory).context(self.directory.display())?;
+        consilience::platform::create_store_directories(&self.directory)
+            .context(self.directory.display())?;
         let _lock = DirectoryLock::acquire(&self.directory)?;
         // Each tag stays in its JSON file, because those are read in no particular order.
         for (saved, before) in self.stored(&current.space)? {

@@ -15,6 +15,7 @@ mod restore;
 pub mod selection;
 pub mod spool;
 mod values;
+mod withheld;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,6 +52,9 @@ pub struct Loaded {
     /// Whether other erased data may be back too. The erasure of an assistant's fact names no
     /// pattern, so neither a restore nor the repair of a damaged log can leave it out.
     pub may_have_revived_others: bool,
+    /// Whether the load has [paused](crate::Cluster::pause_space) the space, because it is new to
+    /// this store, and the store that wrote the backup did not replicate it.
+    pub has_paused: bool,
 }
 
 impl Loaded {
@@ -65,6 +69,7 @@ impl Loaded {
             has_skipped_tombstones: false,
             revived: BTreeSet::new(),
             may_have_revived_others: false,
+            has_paused: false,
         }
     }
 }

@@ -138,3 +138,159 @@ fn a_drop_fails_a_backup_only_during_the_turn_of_its_tenant() {
     });
     assert!(replaced.unwrap_err().to_string().contains("dropped"));
 }
+
+/// Tests of the marks with which a backup keeps withheld spaces from being replicated.
+#[cfg(feature = "net")]
+mod withheld {
+    use std::fs;
+
+    use consilience::{Config, ErrorKind, Loaded, PlacementState, SpaceName, Store};
+
+    use super::{back_up, dump, open};
+
+    const MARK: &str = ",\"withheld\":true";
+
+    fn connect(store: &Store) {
+        let config = Config {
+            listen: vec!["/ip4/127.0.0.1/tcp/0".into()],
+            ..Config::default()
+        };
+        store.cluster().connect(config).unwrap();
+    }
+
+    /// A store that has chosen `team` and `drafts` but not `diary`, and has paused `drafts`.
+    fn limited(store: Store) -> Store {
+        for name in [".local", "diary", "drafts", "team"] {
+            let space = store.space(name).unwrap();
+            space.cite("kept", ["ep-1"]).unwrap();
+            space.cite("removed", ["ep-1"]).unwrap();
+            space.trash().put(["removed"], "ada").unwrap();
+        }
+        connect(&store);
+        let chosen = ["drafts", "team"].map(|name| SpaceName::new(name).unwrap());
+        store.cluster().choose_spaces(Some(&chosen)).unwrap();
+        store.cluster().pause_space("drafts").unwrap();
+        store
+    }
+
+    fn backup_of(store: &Store) -> String {
+        back_up(store, "", || ()).unwrap()
+    }
+
+    fn limited_backup() -> String {
+        backup_of(&limited(Store::in_memory().unwrap()))
+    }
+
+    fn marked(backup: &str) -> Vec<&str> {
+        let headers = backup.lines().filter(|line| line.contains(MARK));
+        headers
+            .map(|line| line.split('"').nth(5).unwrap())
+            .collect()
+    }
+
+    fn reported(loaded: &[Loaded]) -> Vec<&str> {
+        let paused = loaded.iter().filter(|loaded| loaded.has_paused);
+        paused.map(|loaded| loaded.space.as_str()).collect()
+    }
+
+    fn paused(store: &Store) -> Vec<SpaceName> {
+        Vec::from_iter(store.cluster().saved_spaces().unwrap().paused)
+    }
+
+    #[test]
+    fn a_backup_marks_paused_and_excluded_spaces_and_a_plain_dump_does_not() {
+        let directory = tempfile::tempdir().unwrap();
+        limited(Store::open(&directory).unwrap()).close();
+        let offline = Store::open(&directory).unwrap();
+
+        for store in [offline, limited(Store::in_memory().unwrap())] {
+            let backup = backup_of(&store);
+            assert_eq!(marked(&backup), ["diary", "drafts"]);
+            assert_eq!(backup_of(&open(&backup)), backup);
+
+            let mut plain = Vec::new();
+            store.space("diary").unwrap().dump(&mut plain).unwrap();
+            assert!(plain.starts_with(b"{\"dump\":1,\"space\":\"diary\"}\n"));
+        }
+    }
+
+    #[test]
+    fn a_load_and_a_restore_pause_only_the_marked_spaces_that_have_no_events() {
+        let backup = limited_backup();
+        for load in [Store::load, Store::restore] {
+            for (has_drafts, expected) in [(false, &["diary", "drafts"][..]), (true, &["diary"])] {
+                let directory = tempfile::tempdir().unwrap();
+                let store = Store::open(&directory).unwrap();
+                let drafts = store.space("drafts").unwrap();
+                if has_drafts {
+                    drafts.cite("own", ["ep-1"]).unwrap();
+                }
+
+                let loaded = load(&store, &mut backup.as_bytes(), None).unwrap();
+                assert_eq!(reported(&loaded), expected);
+                assert_eq!(paused(&store), expected);
+                assert!(loaded.iter().all(|each| each.unknown_fields.is_empty()));
+                let diary = store.space("diary").unwrap();
+                assert!(diary.get("kept").unwrap().is_some());
+                assert_eq!(diary.trash().list().unwrap().len(), 1);
+            }
+        }
+    }
+
+    #[test]
+    fn a_load_of_one_space_pauses_only_its_destination() {
+        let directory = tempfile::tempdir().unwrap();
+        let source = Store::open(directory.path().join("source")).unwrap();
+        source.space("diary").unwrap().cite("a", ["ep-1"]).unwrap();
+        source.cluster().choose_spaces(Some(&[])).unwrap();
+
+        let store = Store::open(directory.path().join("store")).unwrap();
+        let (single, several) = (backup_of(&source), limited_backup());
+        for (backup, space) in [
+            (&single, "renamed"),
+            (&single, ".own"),
+            (&several, "drafts"),
+        ] {
+            store.load(&mut backup.as_bytes(), Some(space)).unwrap();
+        }
+        assert_eq!(paused(&store), ["drafts", "renamed"]);
+    }
+
+    #[test]
+    fn a_backup_without_marks_pauses_nothing() {
+        let backup = limited_backup().replace(MARK, "");
+        let store = Store::in_memory().unwrap();
+        let loaded = store.load(&mut backup.as_bytes(), None).unwrap();
+        assert_eq!((loaded.len(), reported(&loaded).len()), (4, 0));
+    }
+
+    #[test]
+    fn a_store_that_cannot_pause_loads_nothing() {
+        let backup = limited_backup();
+        let store = Store::in_memory().unwrap();
+        let error = store.load(&mut backup.as_bytes(), None).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::NotConnected);
+        assert_eq!(store.spaces().unwrap(), [] as [SpaceName; 0]);
+
+        connect(&store);
+        store.load(&mut backup.as_bytes(), None).unwrap();
+        let mut placement = store.cluster().placement().unwrap();
+        placement.retain(|each| each.state == PlacementState::Replicated);
+        let replicated: Vec<_> = placement.into_iter().map(|each| each.space).collect();
+        assert_eq!(replicated, ["team"]);
+        let diary = open(&backup).space("diary").unwrap();
+        assert_eq!(dump(&store.space("diary").unwrap()), dump(&diary));
+    }
+
+    #[test]
+    fn a_store_whose_limits_are_unreadable_marks_every_space() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path();
+        limited(Store::open(path).unwrap()).close();
+        for name in ["peers.json", "spaces.json"] {
+            fs::write(path.join(name), "{").unwrap();
+        }
+        let backup = backup_of(&Store::open(path).unwrap());
+        assert_eq!(marked(&backup), ["diary", "drafts", "team"]);
+    }
+}

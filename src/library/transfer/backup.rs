@@ -15,7 +15,8 @@ use crate::writer::{DumpStart, Error, ErrorKind, Result, unless_dropped};
 
 impl Store {
     /// Writes a backup of the store: a [dump](Space::dump) of each space. Readers refuse a backup
-    /// that ends early.
+    /// that ends early. The backup marks the spaces that are paused or excluded from replication,
+    /// so that [`Store::load`] pauses them in a new store.
     ///
     /// A space that is dropped before its turn is left out, with a warning in the log. Dropping the
     /// space that is being written fails the backup, and so does a missing log file.
@@ -55,12 +56,25 @@ impl<'a> BackupWriter<'a> {
         }
     }
 
-    /// Adds all spaces of a store. Returns a warning for each that was dropped before its turn.
+    /// Adds all spaces of a store. Returns a warning for each that was dropped before its turn, and
+    /// one if the store's limits cannot be read.
     pub fn add_store(&mut self, store: &Store) -> Result<Vec<String>> {
+        let mut names = store.spaces()?;
+
+        // Damaged settings must not prevent a backup, and must not make it disclose a space either.
+        let mut warnings = Vec::new();
+        let withheld = store.withheld_among(&names).unwrap_or_else(|error| {
+            warnings.push(format!("the dump marks all spaces as withheld: {error}"));
+            names
+                .iter()
+                .filter(|name| !name.is_local())
+                .cloned()
+                .collect()
+        });
+
         // The records of feeds come before their space, so that they claim no write that the
         // backup is missing.
         let mut groups = BTreeMap::<String, Vec<SpaceName>>::new();
-        let mut names = store.spaces()?;
         names.sort_by_key(|name| name.feed_target().is_none());
         for name in names {
             let group = groups.entry(name.feed_target().unwrap_or(name.as_str()).into());
@@ -76,9 +90,8 @@ impl<'a> BackupWriter<'a> {
             return Err(Error::new(ErrorKind::Damaged, message));
         }
 
-        let mut warnings = Vec::new();
         for (name, group) in groups {
-            let is_added = self.add_group(store, group);
+            let is_added = self.add_group(store, group, &withheld);
             if !is_added.map_err(|error| error.context(&format!("cannot dump \"{name}\"")))? {
                 warnings.push(format!(
                     "the dump leaves out the space \"{name}\", which was dropped before its turn"
@@ -89,7 +102,12 @@ impl<'a> BackupWriter<'a> {
     }
 
     /// Adds spaces that can only be dropped together. Returns `false` if they have been.
-    fn add_group(&mut self, store: &Store, names: Vec<SpaceName>) -> Result<bool> {
+    fn add_group(
+        &mut self,
+        store: &Store,
+        names: Vec<SpaceName>,
+        withheld: &BTreeSet<SpaceName>,
+    ) -> Result<bool> {
         let start_of = |name: &SpaceName| match store.call(&Call::start_dump(name.clone())) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             start => start.map(Some),
@@ -107,7 +125,7 @@ impl<'a> BackupWriter<'a> {
             }
             if let Some(start) = start {
                 let space = store.handle_of(name);
-                self.write(&space, start)?;
+                self.write(&space, start, withheld.contains(&space.name))?;
             }
         }
         Ok(exists)
@@ -115,7 +133,7 @@ impl<'a> BackupWriter<'a> {
 
     /// Adds one space, without its tombstones.
     pub fn add_space(&mut self, space: &Space) -> Result<()> {
-        self.write(space, space.call(Call::start_dump)?)
+        self.write(space, space.call(Call::start_dump)?, false)
     }
 
     /// Adds a dump that changes no store, because readers take an empty file for a failed backup.
@@ -123,12 +141,12 @@ impl<'a> BackupWriter<'a> {
         self.add_space(&Store::private_settings()?)
     }
 
-    fn write(&mut self, space: &Space, start: DumpStart) -> Result<()> {
+    fn write(&mut self, space: &Space, start: DumpStart, is_withheld: bool) -> Result<()> {
         if let Some(mut previous) = self.trailer.take() {
             previous.more = true;
             write_line(self.output, &previous)?;
         }
-        let (trailer, authors) = write_body(space, start, self.output)?;
+        let (trailer, authors) = write_body(space, start, is_withheld, self.output)?;
         self.trailer = Some(trailer);
         if !space.name.is_hidden() {
             self.authors.extend(authors.iter().map(ToString::to_string));

@@ -49,7 +49,7 @@ impl Space {
     /// Fails with [`ErrorKind::Busy`] rather than write a deleted episode that the store cannot
     /// retract yet, for example because its disk is full.
     pub fn dump(&self, output: &mut dyn Write) -> Result<()> {
-        let (trailer, _) = write_body(self, self.call(Call::start_dump)?, output)?;
+        let (trailer, _) = write_body(self, self.call(Call::start_dump)?, false, output)?;
         write_line(output, &trailer)?;
         Ok(output.flush()?)
     }
@@ -59,6 +59,7 @@ impl Space {
 pub fn write_body(
     space: &Space,
     start: DumpStart,
+    is_withheld: bool,
     output: &mut dyn Write,
 ) -> Result<(Trailer, BTreeSet<ReplicaId>)> {
     // Rows with zero events mark forked actors. They are read first, so a fork detected during
@@ -67,6 +68,7 @@ pub fn write_body(
     let header = Header {
         dump: FORMATS[0],
         space: space.name().to_owned(),
+        withheld: is_withheld,
     };
     write_line(output, &header)?;
 

@@ -22,7 +22,8 @@
 //! `hashes` marks a known fork; see `replica/forks.rs`.
 //!
 //! A backup is a series of such dumps. Each but the last ends with `"more":true`, so that a reader
-//! notices if the rest is missing.
+//! notices if the rest is missing. The header of a space that the store does not replicate has
+//! `"withheld":true`; see `withheld.rs`.
 //!
 //! Future releases may add new kinds of lines, and new fields anywhere except inside `events`.
 //! Readers ignore and report both.
@@ -57,6 +58,9 @@ const TOLERANCE: f64 = 1e-8;
 pub struct Header {
     pub dump: u32,
     pub space: String,
+    /// Whether the store did not replicate the space. Only a backup records this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub withheld: bool,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -36,6 +36,9 @@ impl Store {
         let spool = Arc::new(spool);
         dumps.retain(|dump| !dump.is_member_list());
         for dump in dumps {
+            if dump.is_withheld {
+                store.keep_mark(&dump.loaded.space)?;
+            }
             if writer.space(&dump.loaded.space).is_some() {
                 store.merge(dump, &spool)?;
                 continue;

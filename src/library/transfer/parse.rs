@@ -88,6 +88,8 @@ pub struct Dump {
     pub forks: BTreeSet<Actor>,
     /// Whether its last line announces another dump. A trailer without `more` announces none.
     pub has_more: bool,
+    /// Whether the store that wrote the backup did not replicate the space.
+    pub is_withheld: bool,
 }
 
 /// A line after the header.
@@ -128,7 +130,12 @@ impl Line {
 impl Dump {
     /// Creates an empty dump from its header line. `space` overrides the destination space.
     fn new(header: &[u8], values: &mut Values<'_>, space: Option<&str>) -> Result<Self> {
-        let Ok(Header { dump, space: from }) = values.parse(header) else {
+        let Ok(Header {
+            dump,
+            space: from,
+            withheld,
+        }) = values.parse(header)
+        else {
             return Err(values.error(if plain::is_observation(header) {
                 "expected a dump header, found an observation (see --as-observations)"
             } else {
@@ -149,6 +156,7 @@ impl Dump {
             hashes: BTreeMap::new(),
             forks: BTreeSet::new(),
             has_more: false,
+            is_withheld: withheld,
         };
         if space.is_none() && dump.is_private() {
             dump.loaded.space = SpaceName::settings();

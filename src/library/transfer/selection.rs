@@ -39,6 +39,11 @@ impl Store {
     /// or is a replica of the dumped space, and never into a [shared](crate::SharedKey) store: see
     /// [`Loaded::has_skipped_tombstones`].
     ///
+    /// A space that the backup marks as withheld, and in which this store has no events, is
+    /// [paused](crate::Cluster::pause_space) before anything is stored: see [`Loaded::has_paused`].
+    /// That needs the `net` feature, and an in-memory store must be connected. Otherwise the load
+    /// fails with [`ErrorKind::NotConnected`].
+    ///
     /// Until the input has been validated, the patterns are spooled to a temporary file in the
     /// store's directory, or to memory if the disk is full. The file needs about as much disk space
     /// as the patterns will take in the store. The operating system deletes it, even after a crash.
@@ -56,6 +61,7 @@ impl Store {
     /// Existing data is never replaced, and opinions keep their author and time. An engine can
     /// update its restored opinion. Restored data replicates to other nodes as new writes.
     /// `space` works as in [`Store::load`], and so do the tombstones, even without `space`.
+    /// Withheld spaces are paused in the same way.
     ///
     /// To find what the tombstones hide, this reads the patterns of one space at a time into
     /// memory, if an engine has written to that space.
@@ -199,6 +205,23 @@ impl Dumps<'_> {
         })
     }
 
+    /// Returns the destinations that storing the input pauses: see [`Loaded::has_paused`].
+    pub fn spaces_to_pause(&self) -> Result<BTreeSet<SpaceName>> {
+        let mut spaces = BTreeSet::new();
+        for Unit { dump, .. } in &self.units {
+            let space = &dump.loaded.space;
+            // An empty space counts as new: an assistant or an interrupted load may have created it.
+            if dump.is_withheld
+                && !space.is_local()
+                && !space.is_hidden()
+                && self.store.versions_of(space)?.is_empty()
+            {
+                spaces.insert(space.clone());
+            }
+        }
+        Ok(spaces)
+    }
+
     /// Returns the [settings](crate::Cluster::settings) in the input.
     pub fn settings(&self) -> Result<Vec<Pattern>> {
         let name = SpaceName::settings();
@@ -318,9 +341,15 @@ impl Dumps<'_> {
             self.store.check_not_dropping(&dump.loaded.space)?;
         }
 
+        let paused = self.spaces_to_pause()?;
+        for space in &paused {
+            self.store.pause_new_space(space)?;
+        }
+
         let mut results = Vec::new();
         for unit in mem::take(&mut self.units) {
-            let loaded = store(self, unit)?;
+            let mut loaded = store(self, unit)?;
+            loaded.has_paused = paused.contains(&loaded.space);
             if !loaded.space.is_hidden() {
                 results.push(loaded);
             }

@@ -282,6 +282,19 @@ impl<'a> Backup<'a> {
 }
 
 impl Report {
+    /// Returns a sentence that names the spaces that the load has paused, if there are any.
+    pub fn pause_notice(&self) -> Option<String> {
+        let paused = self.spaces.iter().filter(|loaded| loaded.has_paused);
+        let paused: BTreeSet<_> = paused.map(|loaded| &loaded.space).collect();
+        if paused.is_empty() {
+            return None;
+        }
+        let names = list_spaces(paused);
+        Some(format!(
+            "paused the spaces that the backup's store did not replicate: {names}"
+        ))
+    }
+
     /// Returns a warning for each space in which erased data is back, or may be.
     pub fn erasure_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();

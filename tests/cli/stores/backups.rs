@@ -19,6 +19,39 @@ use crate::seeds::size;
 use crate::{Served, consilience, fails, ok, run, until};
 
 #[test]
+fn a_load_pauses_the_withheld_spaces_of_a_backup_and_names_them() {
+    let folder = tempfile::tempdir().unwrap();
+    let [old, file] = &["old", "backup.jsonl"].map(|name| folder.path().join(name));
+    let file = file.to_str().unwrap();
+    for space in ["diary", "team"] {
+        ok(old, &["--space", space, "cite", "note", "ep-1"]);
+    }
+    Served::start(old, &["--replicate", "team"]).kill();
+    ok(old, &["dump", "--all", "--output", file]);
+
+    let office = &folder.path().join("office");
+    let served = Served::start(office, &[]);
+    let ticket = ok(office, &["invite", "--address", served.address()]);
+    for (name, load) in [
+        ("a", &["load", file][..]),
+        ("b", &["load", "--restore", file]),
+    ] {
+        let new = &folder.path().join(name);
+        let _served = Served::start(new, &[]);
+        ok(new, &["join", ticket.trim(), "--yes"]);
+
+        let messages = fails(new, 0, load);
+        assert!(messages.contains("did not replicate: diary."), "{messages}");
+        ok(new, &["--space", "diary", "get", "note"]);
+        ok(new, &["wait"]);
+        let arrived = ok(office, &["dump", "--all"]);
+        assert!(arrived.contains("\"team\""), "{arrived}");
+        assert!(!arrived.contains("\"diary\""), "{arrived}");
+        assert!(!fails(new, 0, load).contains("paused"));
+    }
+}
+
+#[test]
 fn every_reader_refuses_a_cut_backup_and_the_manual_rescues_its_spaces() {
     let folder = tempfile::tempdir().unwrap();
     let [store, new, file] = &["store", "new", "cut.jsonl"].map(|name| folder.path().join(name));

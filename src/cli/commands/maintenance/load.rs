@@ -108,7 +108,7 @@ impl<'a> Input<'a> {
                 "the file is empty",
             ),
             Self::Backup(backup) => (
-                load_backup(store, *backup, name, options)?,
+                load_backup(store, *backup, name, options, cli)?,
                 "there is no space to load",
             ),
         };
@@ -222,6 +222,7 @@ fn load_backup(
     backup: Backup<'_>,
     name: &str,
     options: &Load,
+    cli: &Cli,
 ) -> Result<Vec<Loaded>> {
     if let Some(warning) = backup.origin_warning() {
         say!("warning: {name}: {warning}. `--memory NAME` selects the memory to load into");
@@ -243,6 +244,10 @@ fn load_backup(
     let report = backup.load(options.restore)?;
     for warning in report.erasure_warnings() {
         say!("warning: {name}: {warning}");
+    }
+    if let Some(notice) = report.pause_notice() {
+        let add = cli.hint("placement add SPACE");
+        say!("{name}: {notice}. To replicate one, run `{add}`");
     }
     differences.finish(name)?;
     if hidden > 0 {
@@ -314,7 +319,7 @@ fn review_upload<'a>(
         .iter()
         .any(|input| matches!(input, Input::Backup(_)))
     {
-        list_uploaded_spaces(&checked);
+        list_uploaded_spaces(&checked)?;
         say!(
             "a dump includes history, such as who wrote what and when, and can include deleted text"
         );
@@ -326,14 +331,17 @@ fn review_upload<'a>(
     Ok(checked)
 }
 
-fn list_uploaded_spaces(files: &[Input<'_>]) {
+fn list_uploaded_spaces(files: &[Input<'_>]) -> Result<()> {
     let mut spaces = BTreeSet::new();
     for file in files {
         let Input::Backup(backup) = file else {
             continue;
         };
+        let paused = backup.dumps().spaces_to_pause()?;
         for (from, to, _) in backup.dumps().spaces() {
-            if !to.is_local() {
+            if paused.contains(to) {
+                say!("the space \"{to}\" will be paused, and stays on this machine");
+            } else if !to.is_local() {
                 spaces.insert(format!("\"{from}\""));
             } else if !to.is_internal() {
                 say!("the local space \"{to}\" stays on this machine");
@@ -343,4 +351,5 @@ fn list_uploaded_spaces(files: &[Input<'_>]) {
     if !spaces.is_empty() {
         say!("spaces to upload: {}", spaces.iter().join(", "));
     }
+    Ok(())
 }

@@ -5,6 +5,7 @@
 
 mod deletions;
 mod gossip;
+mod limits;
 mod losses;
 mod placement;
 mod processes;

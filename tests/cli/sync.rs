@@ -9,3 +9,5 @@ pub mod oracle;
 mod placement;
 mod privacy;
 mod replacement;
+#[cfg(unix)]
+mod withheld;

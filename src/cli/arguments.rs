@@ -293,6 +293,9 @@ pub enum Verb {
     ///
     /// If the ticket names a git remote, the command shows it and asks (use --yes in scripts). No
     /// other machine then needs to be online.
+    ///
+    /// A store that was copied or restored syncs with nothing until it is released. A ticket
+    /// releases its own memory, and --accept-key without a file releases all of them.
     Join(join::Join),
     /// Show the store's spaces and whether its peers are in sync
     Status(Source),
@@ -370,8 +373,8 @@ pub enum Verb {
     Share(team::share::Share),
     /// Turn a copied store into another node of the same cluster
     ///
-    /// Run this before the copy syncs with the original. Its writes and erasures still reach all
-    /// nodes. To cut off a copy for testing, also run `leave`.
+    /// Run this before you release the copy with a ticket or `join --accept-key`. Its writes and
+    /// erasures then reach all nodes.
     Separate {
         /// When the copy was made. Later writes are attributed to this store, earlier ones to the
         /// original [default: the last time the store was opened on a different disk or after a

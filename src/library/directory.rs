@@ -11,5 +11,5 @@ pub use self::private_file::PrivateFile;
 #[cfg(test)]
 pub use self::private_file::faults;
 pub use self::store_dir::{
-    Incarnation, StoreDir, lock, no_store, read_only, repair, replace_file, with_denial,
+    Incarnation, StoreDir, is_copy, lock, no_store, read_only, repair, replace_file, with_denial,
 };

@@ -60,7 +60,7 @@ use self::space::SharedSpace;
 use self::states::{State, States};
 use crate::directory::{Heard, Source, with_denial};
 use crate::erasure::{self, Erasure, Progress};
-use crate::keys::record_exchange;
+use crate::keys::{LAST_EXCHANGE, record_exchange};
 use crate::process::Call;
 use crate::spaces::SPACES_MAX;
 use crate::store::{self, ChangedSpaces, Space, SpacePolicy, Store};
@@ -77,9 +77,6 @@ const REPLACE_INTERVAL: Duration = Duration::from_hours(24);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// How long shutdown waits for the final exchange. Bounded because a network drive can hang.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// An empty file in the store's directory, whose modification time is [`last_exchange`].
-const LAST_EXCHANGE: &str = "last-exchange";
 
 /// Returns when the store in `directory` last completed an exchange with a folder that is not
 /// [atomic](Exchanger::set_atomic).
@@ -338,8 +335,9 @@ impl Exchanger {
     /// Runs one exchange: applies the files of other nodes, then writes the changes that are
     /// missing from the shared folder.
     ///
-    /// Fails if the directory is unreadable or only holds files for another cluster key. If one
-    /// space fails, the other spaces are still exchanged and the first error is returned.
+    /// Fails if the directory is unreadable or only holds files for another cluster key, or if the
+    /// store is a copy that has not been [released](crate::Cluster::release). If one space fails,
+    /// the other spaces are still exchanged and the first error is returned.
     pub fn run(&mut self) -> Result<Exchanged> {
         self.baseline.value = None;
         self.run_changed()
@@ -574,6 +572,8 @@ impl Exchanger {
 
     /// Creates the subdirectory of a shared store, and reloads the settings.
     fn prepare(&mut self) -> Result<()> {
+        self.store.cluster().check_released()?;
+
         // The shared folder itself is never created, because it may be a drive that is not mounted.
         if self.folder.key_file.is_shared()
             && let Err(error) = fs::create_dir(&self.folder.path)

@@ -82,6 +82,9 @@ impl Host {
     /// `node_id` must be empty or unique in the cluster. It is the default name of the node, and
     /// lets a server with an empty disk [replace its predecessor](crate::OpenOptions::replica).
     ///
+    /// A store that was copied or restored stays offline and [unhealthy](Host::health) until it is
+    /// [released](crate::Cluster::release), which `settings` with a key file and peers do.
+    ///
     /// A command that has the store open, such as a backup, steps aside, and this call waits for
     /// that. It fails with [`ErrorKind::Locked`] after a few seconds if another server keeps it.
     pub fn open(

@@ -22,17 +22,21 @@
 //!    replaced, or that precedes its own. A key file also cannot undo `leave`, or take the store
 //!    out of a cluster that it has joined by ticket. `join --accept-key` lifts this rule for one
 //!    key, until the key next changes.
+//! 7. **A store can be rolled back,** along with its records. A copy therefore syncs with nothing
+//!    until it is released: see `hold.rs`.
 //!
 //! The family secret only identifies the family and authenticates announcements. Key ids,
 //! pseudonyms, gossip topics and all encryption keys are derived from the whole key. `leave` starts
 //! a new family.
 
+mod hold;
 mod key_family;
 mod keyring;
 mod membership;
 mod shared_key;
 
+pub use self::hold::{check_released, hold, release};
 pub use self::key_family::{FamilyKey, KeyId, file_names};
 pub use self::keyring::{FolderKey, FormerKey, KeyFileUse, Keyring, NETWORK_KEY};
-pub use self::membership::{Membership, PEERS, has_run_node, record_exchange};
+pub use self::membership::{LAST_EXCHANGE, Membership, PEERS, has_run_node, record_exchange};
 pub use self::shared_key::SharedKey;

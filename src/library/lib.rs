@@ -237,9 +237,9 @@ pub use feed::{CachedFeed, Feed, FeedSnapshot, Report};
 #[cfg(feature = "net")]
 pub use host::{Host, Tenant};
 pub use json::PlainPattern;
-#[doc(hidden)]
-pub use keys::Membership;
 pub use keys::SharedKey;
+#[doc(hidden)]
+pub use keys::{Membership, check_released, hold};
 pub use monitor::Monitor;
 #[cfg(feature = "net")]
 #[doc(hidden)]

@@ -378,12 +378,15 @@ impl State {
         let is_disconnected = self.was_connected && !self.last.is_connected;
         let disconnected =
             is_disconnected.then(|| "The store is no longer connected to its peers.".into());
+        let hold = self.last.hold.iter();
+        let hold = hold.map(|why| format!("This node is offline: {why}."));
         let settings = self.last.settings_problem.iter();
         let settings = settings.map(|why| format!("Check the connection settings: {why}."));
         self.reading_problem()
             .or(failed)
             .or(read_only)
             .into_iter()
+            .chain(hold)
             .chain(settings)
             .chain(disconnected)
             .chain(lost)
@@ -569,6 +572,7 @@ mod tests {
         Reading {
             damage: Vec::new(),
             is_connected: true,
+            hold: None,
             settings_problem: None,
             withholds_beliefs: false,
             status: from_json(status),

@@ -8,6 +8,7 @@ mod claims;
 #[cfg(target_os = "linux")]
 mod clock;
 pub mod clones;
+mod copies;
 #[cfg(unix)]
 mod damaged_log;
 #[cfg(unix)]

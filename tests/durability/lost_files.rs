@@ -227,10 +227,13 @@ impl Template {
         }
         let directory = root.path().join("damaged");
         let store = Store::open(&directory).unwrap();
+        let healthy = Store::open(root.path().join("healthy")).unwrap();
+        store.cluster().release().unwrap();
+        healthy.cluster().release().unwrap();
         let mut run = Run {
             case,
             root: root.path(),
-            healthy: Store::open(root.path().join("healthy")).unwrap(),
+            healthy,
             synced: self.synced.clone(),
             acknowledged: patterns(&store, "notes").into_keys().collect(),
             has_complained: false,
@@ -257,6 +260,10 @@ impl Template {
             consilience::Maintenance::repair_directory(&directory).unwrap();
             Store::open(&directory).unwrap()
         });
+        if case.path == Path::new("FORMAT") && case.fault == Fault::Outdated {
+            // The store looks like a restored one.
+            store.cluster().release().unwrap();
+        }
         run.work(&store, "after-restart");
         run.repair(&store);
     }

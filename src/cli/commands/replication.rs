@@ -9,6 +9,7 @@ pub mod exchange;
 pub mod forget;
 pub mod join;
 pub mod placement;
+mod release;
 pub mod remote;
 pub mod serve;
 pub mod service;

@@ -11,7 +11,7 @@
 //! index/     sled, the index checkpoint and caches; can be deleted while the store is closed
 //! ```
 //!
-//! `control.rs` and `net/persist.rs` add files of their own.
+//! `control.rs`, `keys/hold.rs` and `net/persist.rs` add files of their own.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind as Io, Write};
@@ -60,6 +60,37 @@ struct State {
     incarnations: Vec<Incarnation>,
     /// The machine's boot id when the store was last opened.
     boot: String,
+}
+
+/// What the identity of the `FORMAT` file says about the directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Origin {
+    /// This is the file that was written.
+    InPlace,
+    /// Only the inode differs. Either the file system has renumbered its files, or this is a copy
+    /// whose creation time is unknown or was preserved.
+    Unknown,
+    /// The file was created at another time.
+    Copied,
+}
+
+impl Origin {
+    /// Compares two results of [`file_id`]. Systems without creation times report 0.
+    fn of(stored: &str, current: &str) -> Self {
+        let (Some((stored_inode, stored_created)), Some((inode, created))) =
+            (stored.split_once(':'), current.split_once(':'))
+        else {
+            return Self::Unknown;
+        };
+
+        if stored_created != created && stored_created != "0" && created != "0" {
+            Self::Copied
+        } else if stored_inode == inode {
+            Self::InPlace
+        } else {
+            Self::Unknown
+        }
+    }
 }
 
 impl State {
@@ -132,12 +163,18 @@ impl Incarnation {
 impl StoreDir {
     /// Opens and locks the directory. A missing store is created, unless `must_exist` is set.
     pub fn open(directory: &Path, must_exist: bool) -> Result<Self> {
-        Self::open_with(directory, must_exist, || ())
+        Self::open_with(directory, must_exist, || (), || Ok(()))
     }
 
     /// Like [`StoreDir::open`]. Calls `on_locked` as soon as an existing store is locked, because
-    /// the log of a copy has to be checked after that.
-    pub fn open_with(directory: &Path, must_exist: bool, on_locked: impl FnOnce()) -> Result<Self> {
+    /// the log of a copy has to be checked after that. Calls `on_copy` if the store is writable
+    /// and [a copy](is_copy), before it stops looking like one.
+    pub fn open_with(
+        directory: &Path,
+        must_exist: bool,
+        on_locked: impl FnOnce(),
+        on_copy: impl FnOnce() -> io::Result<()>,
+    ) -> Result<Self> {
         let context = |error: io::Error| {
             Error::from(error).context(&format!("cannot open {}", directory.display()))
         };
@@ -164,7 +201,7 @@ impl StoreDir {
 
         let is_in_place = stored
             .as_ref()
-            .is_some_and(|(_, in_place)| *in_place || is_read_only);
+            .is_some_and(|(_, origin)| *origin == Origin::InPlace || is_read_only);
         let must_save = stored
             .as_ref()
             .is_some_and(|(old, _)| old.boot != boot_id() && !is_read_only);
@@ -173,12 +210,8 @@ impl StoreDir {
             // Opening the log checks this too, but only after `FORMAT` and sled have been written.
             check_log_directory(&directory.join("log")).map_err(context)?;
         }
-        if stored.is_some() && !is_in_place && directory.join("cluster.key").exists() {
-            tracing::warn!(
-                "the store in {} was copied or restored: if its key has been replaced since, join \
-                 with a new ticket first, or nodes with the old key receive its new writes",
-                directory.display()
-            );
+        if matches!(stored, Some((_, Origin::Copied))) && !is_read_only {
+            on_copy().map_err(context)?;
         }
 
         let state = match stored {
@@ -266,7 +299,7 @@ impl StoreDir {
     /// even if it is later written over the files in place.
     pub fn outdate_copies(&self) -> io::Result<()> {
         match read_format(&self.directory) {
-            Ok(Some((stored, true))) if stored.identity.log == self.identity().log => {
+            Ok(Some((stored, Origin::InPlace))) if stored.identity.log == self.identity().log => {
                 self.write(|_| {})
             }
             // The file has been damaged or replaced, which the next process must still see.
@@ -319,6 +352,12 @@ fn write_format(directory: &Path, state: &State) -> io::Result<()> {
             format!("{copy}{padding}").repeat(2).into()
         },
     )
+}
+
+/// Whether the store in `directory` has certainly been copied or restored since a process last
+/// opened it for writing.
+pub fn is_copy(directory: &Path) -> bool {
+    matches!(read_format(directory), Ok(Some((_, Origin::Copied))))
 }
 
 /// Recreates a damaged or missing `FORMAT` file, with a new identity and the current format. That
@@ -536,11 +575,10 @@ fn lock_log(directory: &Path, is_read_only: bool) -> Result<Option<LockFile>> {
     Ok(Some(file))
 }
 
-/// Parses `FORMAT`, or returns `None` if it is missing. The flag is true if the file is the
-/// original, as opposed to a copy.
-fn read_format(directory: &Path) -> Result<Option<(State, bool)>> {
+/// Parses `FORMAT`, or returns `None` if it is missing.
+fn read_format(directory: &Path) -> Result<Option<(State, Origin)>> {
     let path = directory.join("FORMAT");
-    let copies = match read_copies(&path) {
+    let (copies, file) = match read_copies(&path) {
         Err(error) if matches!(error.kind(), Io::NotFound | Io::NotADirectory) => return Ok(None),
         copies => copies?,
     };
@@ -602,21 +640,19 @@ fn read_format(directory: &Path) -> Result<Option<(State, bool)>> {
     if !incarnations.is_empty() {
         state.incarnations = incarnations;
     }
-    Ok(Some((
-        state,
-        is_same_file(field("file")?, &file_id(&platform::path_info(&path)?)),
-    )))
+    Ok(Some((state, Origin::of(field("file")?, &file_id(&file)))))
 }
 
-/// Reads both copies in `FORMAT`. An unreadable copy is returned as empty.
-fn read_copies(path: &Path) -> io::Result<[Vec<u8>; 2]> {
+/// Reads both copies in `FORMAT`, and the identity of the same file, which another process may be
+/// replacing. An unreadable copy is returned as empty.
+fn read_copies(path: &Path) -> io::Result<([Vec<u8>; 2], FileInfo)> {
     let file = platform::open(OpenOptions::new().read(true), path)?;
     let half = file.metadata()?.len() / 2;
     let read = |start| {
         let mut bytes = vec![0; usize::try_from(half).unwrap_or(0).min(COPY_SIZE)];
         platform::read_exact_at(&file, &mut bytes, start).map_or_default(|()| bytes)
     };
-    Ok([read(0), read(half)])
+    Ok(([read(0), read(half)], platform::file_info(&file)?))
 }
 
 fn checksum(fields: &str) -> String {
@@ -629,34 +665,25 @@ fn file_id(file: &FileInfo) -> String {
     format!("{}:{}", file.inode, file.created)
 }
 
-/// Whether two file ids may refer to the same file. Systems without creation times report 0.
-fn is_same_file(stored: &str, current: &str) -> bool {
-    let (Some((stored_inode, stored_created)), Some((inode, created))) =
-        (stored.split_once(':'), current.split_once(':'))
-    else {
-        return false;
-    };
-
-    stored_inode == inode && (stored_created == created || stored_created == "0" || created == "0")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_creation_time_does_not_imply_a_copy() {
-        assert!(
-            is_same_file("7:100", "7:100")
-                && is_same_file("7:100", "7:0")
-                && is_same_file("7:0", "7:100")
-        );
-        assert!(
-            !is_same_file("7:100", "7:101")
-                && !is_same_file("7:100", "8:100")
-                && !is_same_file("7:0", "8:0")
-        );
-        assert!(!is_same_file("", "7:100"));
+    fn only_two_different_creation_times_prove_a_copy() {
+        for (stored, current, origin) in [
+            ("7:100", "7:100", Origin::InPlace),
+            ("7:100", "7:0", Origin::InPlace),
+            ("7:0", "7:100", Origin::InPlace),
+            ("7:100", "7:101", Origin::Copied),
+            ("7:100", "8:101", Origin::Copied),
+            ("7:100", "8:100", Origin::Unknown),
+            ("7:0", "8:100", Origin::Unknown),
+            ("7:0", "8:0", Origin::Unknown),
+            ("", "7:100", Origin::Unknown),
+        ] {
+            assert_eq!(Origin::of(stored, current), origin, "{stored}, {current}");
+        }
     }
 
     #[test]

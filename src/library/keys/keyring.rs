@@ -225,6 +225,12 @@ impl Keyring {
                 .is_ok_and(|state| state.key_at_start().is_some())
     }
 
+    /// Returns whether a node that starts now has the key in the key file.
+    pub fn starts_with_key_file(&self) -> bool {
+        matches!(self.state(), Ok(state)
+            if state.in_file.is_some() && state.key_at_start() == state.in_file.as_ref())
+    }
+
     /// Fails if the key file of a configuration is unusable, or has changed under a running node.
     pub fn check_key_file(&self, is_running: bool) -> Result<()> {
         let _change = lock(&self.change);
@@ -409,7 +415,7 @@ impl Keyring {
         Ok(())
     }
 
-    /// Writes the store's own key. Restoring a copy with the previous key then causes a warning.
+    /// Writes the store's own key. A restored copy with the previous key is then recognized.
     fn write_stored(&self, text: Vec<u8>) -> Result<()> {
         if let Some(store_dir) = self.store_dir.upgrade()
             && self.stored.path().exists()

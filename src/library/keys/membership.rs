@@ -5,11 +5,13 @@
 //! or an authenticated connection clears the mark. Without a mark, the store's files show its
 //! membership.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::SystemTime;
 use std::{fs, io};
 
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use super::keyring::{CLUSTER_KEY, Keyring, NETWORK_KEY};
 
@@ -17,6 +19,10 @@ use super::keyring::{CLUSTER_KEY, Keyring, NETWORK_KEY};
 pub const PEERS: &str = "peers.json";
 /// An empty file, which records that a marked store has used its key for a folder or a remote.
 const KEY_IN_USE: &str = "key-in-use";
+/// An empty file that each exchange with a shared folder touches.
+pub const LAST_EXCHANGE: &str = "last-exchange";
+/// The directory with one subdirectory for each remote that the store has synced with.
+const REMOTES: &str = "remotes";
 
 /// How a store is connected to other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,20 +76,42 @@ pub fn record_exchange(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Whether the store in `directory` knows another node, or has synced with a folder or a remote. A
+/// list of peers that cannot be read may have some.
+pub(super) fn has_peers_or_remotes(directory: &Path) -> bool {
+    let has_peers = match Saved::read(directory) {
+        Ok(saved) => !saved.peers.is_empty() || !saved.configured.is_empty(),
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
+    };
+    let remotes = fs::read_dir(directory.join(REMOTES)).into_iter().flatten();
+    has_peers
+        || remotes.flatten().any(|remote| remote.path().is_dir())
+        || directory.join(LAST_EXCHANGE).exists()
+        || Membership::of(directory) == Membership::RemotesOnly
+}
+
 /// A contact overrides the mark, in case a full disk has kept the node from clearing it.
 fn is_marked(directory: &Path) -> bool {
-    #[derive(Default, Deserialize)]
-    #[serde(default)]
-    struct Saved {
-        is_private: bool,
-        peers: Vec<Peer>,
-    }
-    #[derive(Deserialize)]
-    struct Peer {
-        last_contact: Option<SystemTime>,
-    }
-
-    let bytes = fs::read(directory.join(PEERS)).unwrap_or_default();
-    let saved: Saved = serde_json::from_slice(&bytes).unwrap_or_default();
+    let saved = Saved::read(directory).unwrap_or_default();
     saved.is_private && saved.peers.iter().all(|peer| peer.last_contact.is_none())
+}
+
+/// The part of [`PEERS`] that shows the membership.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Saved {
+    is_private: bool,
+    peers: Vec<Peer>,
+    configured: BTreeMap<String, Option<IgnoredAny>>,
+}
+
+#[derive(Deserialize)]
+struct Peer {
+    last_contact: Option<SystemTime>,
+}
+
+impl Saved {
+    fn read(directory: &Path) -> io::Result<Self> {
+        Ok(serde_json::from_slice(&fs::read(directory.join(PEERS))?)?)
+    }
 }

@@ -138,6 +138,12 @@ impl Reader {
 
         let reading = Reading {
             is_connected,
+            hold: self
+                .store
+                .cluster()
+                .check_released()
+                .err()
+                .map(|error| error.to_string()),
             settings_problem,
             damage: self.store.maintenance().known_damage()?,
             withholds_beliefs: self.store.withholds_beliefs()?,

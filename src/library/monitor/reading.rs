@@ -11,6 +11,8 @@ use crate::{ConfiguredPeer, FeedCounters, PeerState, PeerStatus, SpaceName, Stat
 /// The result of polling the store once.
 pub struct Reading {
     pub is_connected: bool,
+    /// How to release the store, if it is a copy that is held.
+    pub hold: Option<String>,
     /// Why the connection settings are not in effect, such as a missing key file.
     pub settings_problem: Option<String>,
     /// Whether readers get no beliefs, because the store has yet to sync with a configured peer.

@@ -98,6 +98,7 @@ impl Start {
             no_gossip: config.no_gossip,
             zone,
             is_offline: false,
+            is_held: false,
             limits: None,
             keeps_limits: matches!(
                 self,
@@ -129,7 +130,8 @@ impl Cluster<'_> {
     /// already connected, only [`Config::spaces`] has an effect.
     ///
     /// Fails with [`ErrorKind::Locked`](crate::ErrorKind::Locked) if another process has the store
-    /// open.
+    /// open, and with [`ErrorReason::StoreCopied`] if it is a copy that has not been
+    /// [released](Cluster::release).
     pub fn connect(&self, config: Config) -> Result<()> {
         self.start_network(config, None, Start::Now)
     }
@@ -165,7 +167,8 @@ impl Cluster<'_> {
 
     /// Like [`Cluster::connect`], but a store that has never been connected, or has left its
     /// cluster, stays offline until any process calls [`Cluster::invite`] or [`Cluster::join`].
-    /// If a full disk keeps any other store offline, that store connects once there is space.
+    /// If a full disk keeps any other store offline, that store connects once there is space. A
+    /// copy connects once it is [released](Cluster::release).
     pub fn connect_when_needed(&self, config: Config) -> Result<()> {
         self.start_network(config, None, Start::WhenNeeded)
     }
@@ -247,6 +250,18 @@ impl Cluster<'_> {
         };
 
         let network = local()?.network();
+        if let Err(error) = self.check_released() {
+            let is_configured = !config.peers.is_empty() && files.keyring.starts_with_key_file();
+            if is_configured && network.is_none() {
+                // Remotes use the store's key, so that must be current first.
+                files.keyring.start()?;
+                local()?.call_network(NetworkCall::Release)?;
+            } else if start == Start::Now {
+                return Err(error);
+            } else if start != Start::ForCommand {
+                tracing::warn!("{error}");
+            }
+        }
         if let Some(network) = network {
             // Like the other settings, those of a configuration do not change a running node.
             if named.is_some() {
@@ -397,7 +412,8 @@ impl Cluster<'_> {
     ///
     /// Fails with [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if only one of the ticket and
     /// the store is a [shared](crate::SharedKey) one. A shared store keeps the key rotations in the
-    /// ticket even if no peer can be reached.
+    /// ticket even if no peer can be reached. Likewise, a copy that is held takes the key and is
+    /// [released](Cluster::release) before it dials.
     pub fn join(&self, ticket: &Ticket) -> Result<Joined> {
         self.join_cluster(ticket, false)
     }
@@ -415,7 +431,7 @@ impl Cluster<'_> {
     /// never online together. Nothing confirms that the cluster still uses the key.
     pub fn join_offline(&self, ticket: &Ticket, replace: bool) -> Result<()> {
         let is_shared = ticket.shared_key().is_some();
-        let ticket = self.prepare_join(ticket)?;
+        let ticket = self.prepare_join(ticket, replace)?;
         if is_shared {
             return Ok(());
         }
@@ -424,13 +440,13 @@ impl Cluster<'_> {
     }
 
     fn join_cluster(&self, ticket: &Ticket, replace: bool) -> Result<Joined> {
-        let ticket = self.prepare_join(ticket)?;
+        let ticket = self.prepare_join(ticket, replace)?;
         self.store.network(&NetworkCall::join(ticket, replace))
     }
 
-    /// Checks the kind of the ticket, merges a shared key, and starts the network. Returns the
-    /// ticket in the form that the network takes.
-    fn prepare_join(&self, ticket: &Ticket) -> Result<String> {
+    /// Checks the kind of the ticket, merges a shared key, starts the network and releases a copy.
+    /// Returns the ticket in the form that the network takes.
+    fn prepare_join(&self, ticket: &Ticket, replace: bool) -> Result<String> {
         match (ticket.shared_key(), self.shared_key()?) {
             (Some(key), Some(_)) => self.merge_shared_key(&key)?,
             (Some(key), None) => {
@@ -453,6 +469,16 @@ impl Cluster<'_> {
         if self.store.local().is_some_and(|local| !local.is_prepared()) {
             self.connect_for_command(Config::default())?;
         }
-        Ok(ticket.with_remote(None).to_string())
+
+        let text = ticket.with_remote(None).to_string();
+        if self.check_released().is_err() {
+            // The node must not go online with the key of the copy, which may have been replaced.
+            if ticket.shared_key().is_none() {
+                self.store
+                    .network(&NetworkCall::join_offline(text.clone(), replace))?;
+            }
+            self.release()?;
+        }
+        Ok(text)
     }
 }

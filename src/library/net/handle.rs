@@ -1,6 +1,7 @@
 //! Owns the network thread, and turns the calls of a store into requests to it.
 //!
 //! A node that has left its cluster runs an offline driver, which answers calls but has no port.
+//! The driver of a copy that is held does not dial either.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -22,6 +23,7 @@ use super::request::{Query, Reply, Request};
 use super::resolver;
 use super::settings::{Settings, parse_address, parse_addresses};
 use crate::erasure;
+use crate::keys::check_released;
 use crate::process::{Decision, Local, Network, NetworkCall, decode};
 use crate::spaces::SavedSpaces;
 use crate::writer::{Error, ErrorKind, Result, Writer, lock};
@@ -51,6 +53,7 @@ struct DriverThread {
     requests: Option<UnboundedSender<(Request, Reply)>>,
     thread: Option<JoinHandle<()>>,
     is_offline: bool,
+    is_held: bool,
 }
 
 impl Handle {
@@ -78,7 +81,9 @@ impl Handle {
         let (sender, requests) = unbounded_channel();
         let (ready, started) = mpsc::sync_channel(1);
         let mut settings = self.settings.clone();
+        let is_held = self.check_released().is_err();
         settings.is_offline = is_offline;
+        settings.is_held = is_held;
         if is_offline {
             settings.peers.clear();
         }
@@ -105,7 +110,25 @@ impl Handle {
             requests: Some(sender),
             thread: Some(thread),
             is_offline,
+            is_held,
         })
+    }
+
+    fn check_released(&self) -> Result<()> {
+        self.files
+            .keyring
+            .directory()
+            .map_or(Ok(()), check_released)
+    }
+
+    /// Replaces a driver that has started before the store was released.
+    fn end_hold(&self) -> Result<()> {
+        let mut driver = lock(&self.driver);
+        if driver.is_held {
+            let is_offline = driver.is_offline;
+            self.restart(&mut driver, is_offline)?;
+        }
+        Ok(())
     }
 
     /// Closes or opens the port by replacing the driver. Returns whether that was necessary.
@@ -149,6 +172,9 @@ impl Handle {
     /// Executes a call. For a store that is in no cluster, an invitation or a join opens the port
     /// unless it fails.
     fn execute(&self, call: NetworkCall) -> Result<Vec<u8>> {
+        if call.needs_release() {
+            self.check_released()?;
+        }
         if !call.enters_cluster() {
             return self.dispatch(call);
         }
@@ -206,6 +232,7 @@ impl Handle {
                 let response = command(Command::Leave(key))?;
                 self.set_offline(true).map(|_| response)
             }
+            NetworkCall::Release => self.end_hold().map(|()| encode(&())),
             NetworkCall::AcceptKey(key) => Ok(encode(&self.accept_key(&ClusterKey(key))?)),
             NetworkCall::RotateKey => self.request(Request::RotateKey, CALL_TIMEOUT),
             NetworkCall::Forget(id) => command(Command::Forget(parse_peer(&id)?)),

@@ -33,6 +33,8 @@ pub struct Settings {
     pub zone: Option<String>,
     /// Whether the node neither listens nor dials `peers`, because it has left its cluster.
     pub is_offline: bool,
+    /// Whether the node neither listens nor dials at all, because its store is a copy that is held.
+    pub is_held: bool,
     /// The addresses and the choice of mDNS that a server saves for other programs. `None` inherits the saved ones.
     pub limits: Option<ServerLimits>,
     /// Whether a server keeps each saved limit that `limits` leaves open.

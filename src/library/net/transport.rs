@@ -58,7 +58,7 @@ pub use self::sync::COMPRESSION;
 use self::tasks::Tasks;
 use super::error::cannot_start;
 use super::proto::links::address::port;
-use super::proto::{Action, ClusterKey, Input, Keys, State};
+use super::proto::{Action, Attempt, ClusterKey, Input, Keys, State};
 use super::settings::Settings;
 use crate::writer::{Result, Writer};
 
@@ -90,6 +90,8 @@ pub struct Transport {
     tasks: Tasks,
     separation: Option<Separation>,
     last_listener_warning: Option<Instant>,
+    /// See [`Settings::is_held`].
+    is_held: bool,
 }
 
 impl Transport {
@@ -143,6 +145,7 @@ impl Transport {
             tasks,
             separation: None,
             last_listener_warning: None,
+            is_held: settings.is_held,
             shared,
         })
     }
@@ -154,7 +157,7 @@ impl Transport {
         ports: Ports,
         state: &State,
     ) -> Result<Vec<Input>> {
-        if settings.is_offline {
+        if settings.is_offline || self.is_held {
             return Ok(Vec::new());
         }
         listen::start(&mut self.swarm, &settings.listen, ports)?;
@@ -266,6 +269,13 @@ impl Transport {
                 let gossipsub = swarm.behaviour_mut().gossip.as_mut();
                 self.gossip
                     .subscribe(gossipsub, subscription, &self.keys.borrow().current);
+            }
+            Action::Dial(id, target) if self.is_held => {
+                let attempt = Attempt {
+                    address: target.first_address(),
+                    reason: "this store is a copy that has not been released".into(),
+                };
+                return Some(Input::DialFailed(id, vec![attempt]));
             }
             Action::Dial(id, target) => return self.connections.dial(swarm, id, target),
             Action::Close(connection) => self.connections.close(swarm, connection),

@@ -12,6 +12,7 @@ use super::local::{Local, Opener};
 use super::lock_holder;
 use super::remote::Remote;
 use crate::directory::StoreDir;
+use crate::keys::{check_released, hold};
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
 /// How long to wait for a lock holder that does not respond, or a server that has not taken the
@@ -47,7 +48,15 @@ impl Backend {
         migrate(directory)?;
         let start = || ControlServer::start(directory);
         let mut control = None;
-        let store_dir = StoreDir::open_with(directory, must_exist, || control = Some(start()))?;
+        let on_locked = || control = Some(start());
+        let on_copy = || {
+            hold(directory)?;
+            if let Err(error) = check_released(directory) {
+                tracing::warn!("{error}");
+            }
+            Ok(())
+        };
+        let store_dir = StoreDir::open_with(directory, must_exist, on_locked, on_copy)?;
         let control = control.unwrap_or_else(start);
         let mut local = Local::open(store_dir)?;
         local.opener = opener;

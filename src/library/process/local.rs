@@ -17,7 +17,9 @@ use super::request::{Effect, decode};
 use super::status::{Incarnations, QuickStatus, SpaceStatus, Status};
 use crate::deletion::{Eraser, RecentTombstones, Retractor, record_survivors};
 use crate::directory::{StoreDir, read_only, replace_file};
-use crate::keys::{FamilyKey, Keyring, Membership, NETWORK_KEY, SharedKey};
+use crate::keys::{
+    FamilyKey, Keyring, Membership, NETWORK_KEY, SharedKey, check_released, release,
+};
 use crate::search::Search;
 use crate::spaces::SavedSpaces;
 use crate::storage::{Files, LogDirectory, MemoryIndex, TemporaryFiles};
@@ -486,6 +488,7 @@ impl Local {
                 }
             }
             NetworkCall::MergeSharedKey(key) => return self.merge_shared_key(key),
+            NetworkCall::Release => return self.release(),
             // A forced drop needs no network, so undoing it needs none either.
             NetworkCall::AddSpace(space)
                 if self.network().is_none() && self.writer.is_dropped(space) =>
@@ -537,6 +540,20 @@ impl Local {
             None => no_network(),
         };
         self.network().ok_or_else(not_connected)?.call(call)
+    }
+
+    /// Ends the hold on a copy, and returns once a running network is online.
+    fn release(&self) -> Result<Vec<u8>> {
+        if let Some(folder) = self.folder()
+            && check_released(folder).is_err()
+        {
+            self.check_writable()?;
+            release(folder)?;
+        }
+        match self.network() {
+            Some(network) => network.call(NetworkCall::Release),
+            None => Ok(consilience_crdt::model::codec::encode(&())),
+        }
     }
 
     /// The key of this store, if it is a shared one.

@@ -117,6 +117,8 @@ network_calls! {
     keeps_local = KeepsLocal(space: SpaceName) -> bool, Read, SHORT;
     /// Like `Placement`, but may leave out the spaces that have not changed after the cursor.
     placement_changes = PlacementChanges(cursor: Option<PlacementCursor>) -> PlacementChanges, Read, SHORT;
+    /// Ends the hold on a copy. Needs no running network, and brings a running one online.
+    release = Release -> (), Control, SHORT;
 }
 
 /// A position in the changes to the placement of a node's spaces.
@@ -137,6 +139,15 @@ pub struct PlacementChanges {
 }
 
 impl NetworkCall {
+    /// Whether the call fails on a copy that is held, because it involves other nodes.
+    #[cfg(feature = "net")]
+    pub fn needs_release(&self) -> bool {
+        matches!(
+            self,
+            Self::Invite(_) | Self::Sync(..) | Self::WaitInSync(_) | Self::DropSpace(..)
+        )
+    }
+
     /// Whether the call brings a store online that is in no cluster.
     pub fn enters_cluster(&self) -> bool {
         matches!(

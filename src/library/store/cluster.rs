@@ -17,7 +17,7 @@ use self::peer_id::PeerId;
 use self::ticket::Ticket;
 use super::handle::Store;
 use super::space::Space;
-use crate::keys::{Keyring, Membership, SharedKey, has_run_node};
+use crate::keys::{Keyring, Membership, SharedKey, check_released, has_run_node};
 use crate::process::{
     Admission, Call, ConfiguredPeer, Decision, NetworkCall, PeerStatus, ReplacedPeer,
     SpacePlacement, Synced,
@@ -72,6 +72,24 @@ impl Cluster<'_> {
         matches!(self.store.access().folder(), Some(directory) if has_run_node(&directory))
     }
 
+    /// Fails with [`ErrorReason::StoreCopied`](crate::ErrorReason::StoreCopied) if the store is
+    /// held until it is [released](Cluster::release). The store need not be connected.
+    pub fn check_released(&self) -> Result<()> {
+        let directory = self.store.access().folder();
+        directory.as_deref().map_or(Ok(()), check_released)
+    }
+
+    /// Lets a store that was copied or restored sync again, with the key that it has. **Its writes
+    /// and erasures then reach every node with that key,** including any that a later rotation has
+    /// excluded. Has no effect on another store. The store need not be connected.
+    ///
+    /// Until then, a copy that has peers or remotes is held. It works locally, but neither listens
+    /// nor dials, and the calls that need other nodes fail, as do exchanges and erasures. Joining
+    /// with a ticket, leaving, and connecting with both a key file and peers also release it.
+    pub fn release(&self) -> Result<()> {
+        self.store.network(&NetworkCall::release())
+    }
+
     /// Returns the names of all known nodes, keyed by replica id. See
     /// [`PastChange::replica`](crate::PastChange::replica).
     pub fn replicas(&self) -> Result<BTreeMap<String, String>> {
@@ -84,7 +102,8 @@ impl Cluster<'_> {
     /// The node closes its port until it invites or joins. After a restart, `connect_when_needed`
     /// and `connect_with` keep the port closed, and `connect` listens with the new key.
     pub fn leave(&self) -> Result<()> {
-        self.store.network(&NetworkCall::leave())
+        self.store.network(&NetworkCall::leave())?;
+        self.release()
     }
 
     /// Returns the addresses at which peers can reach this node.

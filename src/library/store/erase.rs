@@ -71,7 +71,8 @@ impl Space {
     /// The local erasure always runs to completion. The call then waits up to `timeout` for the
     /// other connected nodes. Offline nodes erase the patterns when they reconnect. Returns the
     /// known nodes, or only this node if the store has never been connected or the space is not
-    /// replicated.
+    /// replicated. On a copy that has not been [released](crate::Cluster::release), the call fails
+    /// and changes nothing.
     ///
     /// If another node wrote to a pattern concurrently with the removal, the pattern reappears with
     /// that write and the call returns immediately; check with [`Space::get`]. The state that a
@@ -110,6 +111,7 @@ impl Space {
 
     /// See [`Maintenance::erase_space`](crate::Maintenance::erase_space).
     pub(super) fn erase_all(&self, timeout: Duration) -> Result<Vec<ErasedNode>> {
+        self.store.cluster().check_released()?;
         let is_vacant = || self.call(Call::is_vacant);
         if is_vacant()? && self.replication().versions()? == Versions::default() {
             let message = format!(
@@ -200,6 +202,7 @@ impl Space {
         extent: Extent,
         timeout: Duration,
     ) -> Result<Vec<ErasedNode>> {
+        self.store.cluster().check_released()?;
         if extent == Extent::Patterns && ids.len() > PATTERNS_MAX {
             let message = format!(
                 "cannot erase {} patterns at once (at most {PATTERNS_MAX} allowed)",

@@ -102,10 +102,13 @@ pub enum ErrorReason {
     SpaceDropped,
     /// A shared folder holds only the files of another cluster. Nothing was changed.
     OtherKey,
+    /// The store was copied or restored, and syncs with nothing until it is
+    /// [released](crate::Cluster::release).
+    StoreCopied,
 }
 
 impl ErrorReason {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 13] = [
         Self::StoreInUse,
         Self::ProcessSuspended,
         Self::ProcessTooOld,
@@ -118,6 +121,7 @@ impl ErrorReason {
         Self::SpaceDropping,
         Self::SpaceDropped,
         Self::OtherKey,
+        Self::StoreCopied,
     ];
 
     /// Returns a name that is stable across versions, such as `disk_full`.
@@ -135,6 +139,7 @@ impl ErrorReason {
             Self::SpaceDropping => "space_dropping",
             Self::SpaceDropped => "space_dropped",
             Self::OtherKey => "other_key",
+            Self::StoreCopied => "store_copied",
         }
     }
 

@@ -39,6 +39,8 @@ impl Erased {
         erase: impl FnOnce(&[String]) -> Result<Vec<ErasedNode>>,
     ) -> Result<Self> {
         let store = space.store();
+        // The library checks this only after the pins and ids of the facts have been changed.
+        store.cluster().check_released()?;
         let ledger = store
             .directory()
             .map(|directory| ImportLedger::open(store, &directory))

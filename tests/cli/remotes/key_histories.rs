@@ -77,6 +77,10 @@ impl Node {
             (PERSONAL.into(), personal.clone(), home.to_owned())
         };
 
+        // The directory may have been restored.
+        personal.cluster().release().unwrap();
+        store.cluster().release().unwrap();
+
         // Tickets need a network, but no node ever dials another. The saved port is forgotten,
         // because a process that another test forks can hold it for a moment.
         let _ = fs::remove_file(directory.join("peers.json"));

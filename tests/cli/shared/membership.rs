@@ -822,7 +822,7 @@ fn a_limited_node_warns_of_missed_keys_and_of_the_spaces_that_it_leaves_out() {
 }
 
 #[test]
-fn a_backup_with_a_replaced_key_causes_a_warning_even_if_it_is_copied_in_place() {
+fn a_backup_with_a_replaced_key_is_held_even_if_it_is_copied_in_place() {
     let copy = |from: &Path, to: &Path| {
         let status = Command::new("cp")
             .arg("-Rp")
@@ -835,17 +835,20 @@ fn a_backup_with_a_replaced_key_causes_a_warning_even_if_it_is_copied_in_place()
     for memory in ["personal", "team"] {
         let folder = tempfile::tempdir().unwrap();
         let [store, backup] = ["store", "backup"].map(|name| folder.path().join(name));
-        let warns = || {
-            let output = run(&store, &["--memory", memory, "ls"]);
+        let is_held = || {
+            let output = run(&store, &["--memory", memory, "invite"]);
             String::from_utf8_lossy(&output.stderr).contains("copied or restored")
         };
         ok(&store, &["share", "team", "--as", "anna"]);
+        let remote = folder.path().join("remote");
+        fs::create_dir(&remote).unwrap();
+        ok(&store, &["remote", "add", text(&remote), "--yes"]);
         ok(&store, &["invite"]);
         copy(&store, &backup);
 
         ok(&store, &["--memory", memory, "invite", "--rotate"]);
-        assert!(!warns(), "{memory}");
+        assert!(!is_held(), "{memory}");
         copy(&backup, &store);
-        assert!(warns(), "{memory}");
+        assert!(is_held(), "{memory}");
     }
 }

@@ -19,6 +19,11 @@ pub fn copy_folder(from: &Path, to: &Path) {
     }
 }
 
+/// Lets a copy of a store sync.
+pub fn release(store: &Path) {
+    ok(store, &["join", "--accept-key", "--yes"]);
+}
+
 fn observe(store: &Path, confidence: &str) {
     ok(
         store,
@@ -220,18 +225,4 @@ fn a_dump_has_the_hashes_of_replaced_events() {
     let hashes = hashes.iter().find_map(Value::as_str).unwrap();
     assert_eq!(hashes.len(), 3 * 8, "expected one hash per event");
     assert!(!hashes.contains("00000000"), "{hashes}");
-}
-
-#[test]
-fn a_restored_store_warns_once_that_its_key_may_have_been_replaced() {
-    let folder = tempfile::tempdir().unwrap();
-    let [original, restored] = clones(folder.path(), true);
-    let warns = |store| {
-        let said = crate::run(store, &["status"]).stderr;
-        String::from_utf8_lossy(&said).contains("new ticket")
-    };
-    assert_eq!(
-        [&*original, &restored, &restored].map(warns),
-        [false, true, false]
-    );
 }

@@ -638,6 +638,7 @@ fn copy(from: &Path, to: &Path) {
         .args([from, to])
         .status();
     assert!(copied.unwrap().success());
+    crate::stores::clones::release(to);
 }
 
 #[test]

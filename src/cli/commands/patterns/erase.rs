@@ -59,6 +59,7 @@ pub fn erase(options: &Erase, cli: &Cli) -> Result<()> {
     }
 
     let store = open(cli)?;
+    store.cluster().check_released()?;
     let result = erase_in(&store, options, cli);
     shared_matches::report_ids(&store, cli, "erase", &options.patterns, ids::find_to_erase);
     result
@@ -75,6 +76,7 @@ fn erase_all(options: &Erase, cli: &Cli) -> Result<()> {
         );
     }
     let space = space(cli, &store)?;
+    store.cluster().check_released()?;
 
     let ids = ids::all(&space)?;
     let trash = space.trash().list()?;

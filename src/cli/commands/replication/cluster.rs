@@ -358,10 +358,10 @@ pub fn separate(since: Option<SystemTime>, starts: bool, cli: &Cli) -> Result<()
     if peer.is_empty() {
         say!("this store is now a node of its own. It gets a peer id when it first connects");
     }
-    say!("its writes and erasures still reach the cluster and the remotes of the original");
+    say!("once it syncs, its writes and erasures reach the cluster and remotes of the original");
     // Leaving a shared memory would detach it from the original too.
     if cli.shared_memory().is_none() {
-        say!("to cut off a copy for testing, run `{}`", cli.hint("leave"));
+        say!("to cut off a copy for good, run `{}`", cli.hint("leave"));
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use itertools::Itertools;
 use serde_json::json;
 
 use super::cluster::{explain_former_remotes, refuse_for_shared_memory};
+use super::release;
 use crate::commands::team;
 use crate::failure::{Code, Failure, Result, require};
 use crate::node::scope::{Filter, Scope, SpaceOptions, report_inherited_limits, serve_again};
@@ -28,11 +29,13 @@ pub struct Join {
     /// of a copy of another machine's cluster.key. If it is omitted, the command asks for it, which
     /// keeps the key out of the list of processes and the history of the shell
     ticket: Option<String>,
-    /// Let a server take the key in its key file, which it refuses as replaced or as that of
-    /// another cluster. This readmits every node that has the key. The server may be running
+    /// Let a store that was copied or restored sync again, with the keys that it has. With FILE,
+    /// let a server take the key in its key file instead, which it refuses as replaced or as that
+    /// of another cluster. This readmits every node that has the key. A server may be running
     #[arg(long, value_name = "FILE")]
+    #[allow(clippy::option_option)] // The value of the option is optional.
     #[arg(conflicts_with_all = ["ticket", "replace", "member", "SpaceOptions", "cluster_key"])]
-    accept_key: Option<PathBuf>,
+    accept_key: Option<Option<PathBuf>>,
     /// Leave the store's current cluster. Its patterns are kept
     #[arg(long)]
     replace: bool,
@@ -85,7 +88,10 @@ pub fn confirm_and_join(options: Join, cli: &Cli) -> Result<()> {
     if let Some(file) = &options.accept_key {
         let reason = "the server decides which spaces it replicates";
         warn_about_options(options.selection.option_id(cli), reason);
-        return accept_key(file, options.yes, cli);
+        return match file {
+            Some(file) => accept_key(file, options.yes, cli),
+            None => release::confirm_and_release(options.yes, cli),
+        };
     }
     let mut ticket = match options.ticket.map_or_else(ask_for_ticket, Ok)? {
         path if path != "-" && Path::new(&path).is_file() => Ticket::from_key_file(path.as_ref())?,

@@ -62,7 +62,7 @@ fn with_peer(address: &str, timeout: u64, key: ClusterKey, cli: &Cli) -> Result<
         .cluster()
         .sync_with(address, Duration::from_secs(timeout))
         .inspect_err(|error| {
-            if error.kind() == ErrorKind::Invalid {
+            if error.kind() == ErrorKind::Invalid && error.reason().is_none() {
                 say!(
                     "to sync with a remote, name it as `{}` lists it",
                     cli.hint("remote")

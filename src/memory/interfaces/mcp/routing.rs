@@ -265,9 +265,14 @@ impl ClientMemories {
             let cause = match overdue.obstacle? {
                 Obstacle::Login => "the remote refuses the login, or has no such repository",
                 Obstacle::Key => "its key was replaced, and the user needs a new ticket",
+                Obstacle::Copy => "its store was copied or restored, and has not been released",
+            };
+            let carrier = match overdue.remote {
+                Some(_) => "that remote carries no facts",
+                None => "no facts get",
             };
             Some(format!(
-                "Tell the user that {}, because {cause}. Until then, that remote carries no facts \
+                "Tell the user that {}, because {cause}. Until then, {carrier} \
                  to or from this machine. `consilience sync` has details",
                 overdue.summary()
             ))

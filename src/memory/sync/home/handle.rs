@@ -246,6 +246,7 @@ impl Home {
     /// then fails with `NotConnected` if the node does not start.
     pub fn connect_shared(&self, name: &str) -> Result<Arc<SharedMemory>> {
         let memory = self.memories.open(name)?;
+        memory.store().cluster().check_released()?;
         if lock(&self.syncing).is_some() && !self.options.skips_shared {
             wait_for_node(|| Ok(memory.store().clone()));
             memory.store().cluster().peer_id()?;

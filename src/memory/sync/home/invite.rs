@@ -78,6 +78,10 @@ impl Home {
         let is_new = memories.find(name)?.is_none_or(|found| !found.is_attached);
         let memory = if is_new {
             check_name(name)?;
+            self.store()
+                .cluster()
+                .check_released()
+                .map_err(Error::from)?;
             self.other_machines()?.map_or(Ok(()), confirm)?;
             memories.create(name, member)?
         } else {

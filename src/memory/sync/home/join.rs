@@ -119,6 +119,7 @@ impl Home {
     ) -> Result<JoinedMemory, E> {
         self.other_machines()?.map_or(Ok(()), confirm)?;
         let memory = self.memories().attach(ticket, member)?;
+        memory.store().cluster().release().map_err(Error::from)?;
         if let Some(location) = Location::of_ticket(ticket)? {
             self.remotes().accept(memory.id(), &location)?;
         }

@@ -108,7 +108,7 @@ impl Home {
     /// Returns `None`, and opens no port, if the memory knows no other node.
     fn dial_members(&self, id: &str) -> Result<Option<Node>> {
         let memory = self.open_shared(id)?;
-        let dialer = Dialer::new(self.memories(), &memory);
+        let dialer = Dialer::new(self.memories(), &memory)?;
         if dialer.unreached_contacts()?.is_empty()
             && !knows_peers(memory.store(), memory.directory())?
         {
@@ -146,6 +146,7 @@ impl Node {
     /// Syncs with the peers that are reachable, and returns them.
     fn sync(&self, timeout: Duration) -> Result<Vec<PeerStatus>> {
         let cluster = self.store.cluster();
+        cluster.check_released()?;
         let is_settled = |peer: &PeerStatus| is_connected(peer.state) || peer.failure.is_some();
         let mut peers = loop {
             let has_dialed = self.dialer.iter().all(JoinHandle::is_finished);

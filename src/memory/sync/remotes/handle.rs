@@ -432,16 +432,15 @@ impl Remotes {
     /// Returns the [overdue](Remotes::overdue) memories that have an obstacle. This is cheaper.
     pub fn obstructed(&self) -> Result<Vec<Overdue>> {
         let list = List::read_local(&self.personal_directory)?;
-        if list.is_empty() {
-            return Ok(Vec::new());
-        }
         let memories = self.memories()?;
         let links = memories.iter().flat_map(|memory| memory.links(&list));
         let overdue = links
             .filter(Link::is_own)
             .filter_map(|link| Overdue::of_link(&link));
-        Ok(overdue
-            .filter(|overdue| overdue.obstacle.is_some())
+        Ok(memories
+            .iter()
+            .filter_map(Overdue::of_copy)
+            .chain(overdue.filter(|overdue| overdue.obstacle.is_some()))
             .collect())
     }
 

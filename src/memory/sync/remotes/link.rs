@@ -347,6 +347,9 @@ impl Link {
         session: &mut Session,
         occasion: Occasion,
     ) -> Result<Option<Exchanged>> {
+        // Not recorded as an attempt, so that no backoff delays the sync after the release.
+        store.cluster().check_released()?;
+
         let directory = self.directory();
         let (_lock, mut parsed) = if self.unsaved.is_some() {
             let state = session.unsaved.remove(&self.memory.id);

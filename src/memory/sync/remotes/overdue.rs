@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use std::{fmt, fs};
 
 use consilience::exchange::last_exchange;
-use consilience::{Membership, SpaceName, Store};
+use consilience::{Membership, SpaceName, Store, check_released};
 
 use super::link::{Link, MemoryInfo};
 use super::list::List;
@@ -37,12 +37,29 @@ pub struct Overdue {
 
 impl Overdue {
     pub(super) fn check(memory: &MemoryInfo, list: &List) -> Vec<Self> {
+        if let Some(held) = Self::of_copy(memory) {
+            return vec![held];
+        }
         let mut links = memory.links(list);
         links.retain(Link::is_own);
         if links.is_empty() {
             return Vec::from_iter(Self::without_remote(memory));
         }
         links.iter().filter_map(Self::of_link).collect()
+    }
+
+    /// Returns `None` unless the memory's store is a copy that is held.
+    pub(super) fn of_copy(memory: &MemoryInfo) -> Option<Self> {
+        check_released(&memory.directory).err()?;
+        Some(Self {
+            memory: memory.name.clone(),
+            remote: None,
+            days: 0,
+            obstacle: Some(Obstacle::Copy),
+            reason: "its store was copied or restored: join with a new ticket, or run \
+                     `consilience join --accept-key`"
+                .into(),
+        })
     }
 
     pub(super) fn of_link(link: &Link) -> Option<Self> {

@@ -51,6 +51,8 @@ pub enum Obstacle {
     Login,
     /// The other machines use another key.
     Key,
+    /// The store was copied or restored, and has not been [released](consilience::Cluster::release).
+    Copy,
 }
 
 /// The outcome of the recent syncs of one memory with one remote, by any process.

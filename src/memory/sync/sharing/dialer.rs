@@ -23,11 +23,13 @@ pub struct Dialer {
 }
 
 impl Dialer {
-    pub fn new(memories: &Arc<SharedMemories>, memory: &Arc<SharedMemory>) -> Self {
-        Self {
+    /// Fails for a copy that is held, which joining with the ticket of a contact would release.
+    pub fn new(memories: &Arc<SharedMemories>, memory: &Arc<SharedMemory>) -> Result<Self> {
+        memory.store().cluster().check_released()?;
+        Ok(Self {
             memories: Arc::downgrade(memories),
             memory: memory.clone(),
-        }
+        })
     }
 
     /// Returns the contacts that the node has never reached, or all if it has no connection.

@@ -181,6 +181,7 @@ impl SharedMemories {
         attachment: &Attachment,
     ) -> Result<Arc<SharedMemory>> {
         let cached = lock(&self.open).get(&listed.id).cloned();
+        let is_new = !listed.directory.exists();
         let store = match cached {
             Some(memory) if memory.is_described_by(&listed.name, attachment) => return Ok(memory),
             Some(memory) => memory.store().clone(),
@@ -189,6 +190,11 @@ impl SharedMemories {
         };
 
         let memory = SharedMemory::new(store, &listed.directory, &listed.name, attachment)?;
+        // The key has come from the list of a copy, so it may have been replaced too.
+        if is_new && self.personal().cluster().check_released().is_err() {
+            consilience::hold(&listed.directory)?;
+        }
+
         let mut open = lock(&self.open);
         if let Some(other) = open.get(&listed.id)
             && other.is_described_by(&listed.name, attachment)

@@ -284,6 +284,7 @@ impl Node {
         if self.network.is_some() || store.is_attached() || !options.is_online {
             return Ok(());
         }
+        let dialer = Dialer::new(memories, &self.memory)?;
 
         if role != Some(Role::Server) || options.keeps_limits {
             inherit_limits(store, memories.personal())?;
@@ -305,7 +306,6 @@ impl Node {
         let port = port.transpose()?;
 
         let is_running = Arc::new(());
-        let dialer = Dialer::new(memories, &self.memory);
         let running = Arc::downgrade(&is_running);
         // Not joined, because a dial can take many seconds. Closing the store cancels it.
         thread::Builder::new()

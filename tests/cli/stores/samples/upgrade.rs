@@ -81,6 +81,22 @@ fn assert_upgrades_whole(sample: &Sample, expected: &[String]) {
 }
 
 #[test]
+fn an_upgrade_neither_holds_a_store_nor_releases_a_copy() {
+    let name = "v4/fd9031db";
+    for (sample, is_copy) in [
+        (Sample::upgraded(name), false),
+        (Sample::restored(name), true),
+    ] {
+        for command in ["verify", WRITE] {
+            sample.ok(command);
+            for store in sample.stores() {
+                assert_eq!(consilience::check_released(&store).is_err(), is_copy);
+            }
+        }
+    }
+}
+
+#[test]
 fn a_store_of_format_4_moves_to_format_5_with_its_first_write() {
     let sample = Sample::restored("v4/fd9031db");
     let store = sample.path("store");

@@ -125,6 +125,11 @@ impl History {
 
     fn start(&mut self, name: &str, disk: PathBuf, offset: u64) {
         fs::write(disk.with_extension("offset"), offset.to_string()).unwrap();
+        if consilience::check_released(&disk).is_err() {
+            let release = ["join", "--accept-key", "--yes"];
+            let output = command(&disk).args(release).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+        }
         let mut serve = command(&disk);
         serve.args(SERVE).args(["--replica", name, "--name", name]);
         serve.arg("--cluster-key").arg(disk.with_file_name("key"));

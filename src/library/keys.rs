@@ -2,6 +2,8 @@
 //!
 //! [`Keyring`] reads and writes all of their files. `docs/design/keys.md` has the reasons.
 //!
+//! A store has one key, for its peers and its remotes. It adopts the key in a node's key file.
+//!
 //! The same rules hold for personal and shared keys, and for folders and git. `key_family.rs`
 //! defines families, generations and rivals, and `exchange/announcements.rs` applies them to a
 //! folder.
@@ -20,8 +22,8 @@
 //!    no file or announcement of its family.
 //! 6. **A configuration can be rolled back.** A node refuses a key from a key file that it has
 //!    replaced, or that precedes its own. A key file also cannot undo `leave`, or take the store
-//!    out of a cluster that it has joined by ticket. `join --accept-key` lifts this rule for one
-//!    key, until the key next changes.
+//!    out of a cluster that it has joined by ticket, or away from remotes that have never used the
+//!    file's key. `join --accept-key` lifts this rule for one key, until the key next changes.
 //! 7. **A store can be rolled back,** along with its records. A copy therefore syncs with nothing
 //!    until it is released: see `hold.rs`.
 //!

@@ -383,7 +383,7 @@ impl Store {
     /// - `listen`: listen addresses, such as "/ip4/0.0.0.0/tcp/4747". Defaults to all interfaces.
     /// - `peers`: addresses to dial, in addition to those that the store remembers.
     /// - `mdns`: whether to discover peers on the local network.
-    /// - `cluster_key`: the file with the cluster's secret key, if it is not in the store.
+    /// - `cluster_key`: a file with the cluster's secret key, which the store adopts as its own.
     /// - `spaces`: the only spaces to sync. The store saves this list for all programs, in place of
     ///   its last one. By default, the saved list stays, and a new store syncs all spaces. With an
     ///   empty list, the node syncs only the spaces from `add_space`. If `open` has already connected

@@ -358,9 +358,17 @@ fn without_peers_a_key_file_neither_connects_nor_reinstates_a_key() {
     node.cluster().rotate_key().unwrap();
     health(&node).unwrap();
     let rotated = fs::read(servers.key_file()).unwrap();
+    let ticket = node.ticket();
     node.close();
 
     servers.set_key("1");
+    let node = servers.start(0);
+    assert_key_file(&node, "holds a key that this node has replaced");
+    assert_eq!(node.ticket(), ticket);
+    node.close();
+
+    // A store that has never adopted its key has none to go on with.
+    fs::remove_file(servers.store(0).join("cluster.key")).unwrap();
     let node = servers.start(0);
     assert_key_file(&node, "holds a key that this node has replaced");
     assert!(!servers.is_listening(0));
@@ -480,10 +488,15 @@ fn an_invitation_does_not_replace_a_key_whose_file_is_missing() {
     let mut servers = Servers::new("");
     servers.peers.clear();
     let node = servers.start(0);
-    node.ticket();
+    let ticket = node.ticket();
     node.close();
 
     fs::remove_file(servers.key_file()).unwrap();
+    let node = servers.start(0);
+    assert_eq!(node.ticket(), ticket);
+    node.close();
+
+    fs::remove_file(servers.store(0).join("cluster.key")).unwrap();
     servers.start(0).cluster().invite(&[]).unwrap_err();
     assert!(!servers.key_file().exists());
 }
@@ -549,6 +562,7 @@ fn a_server_that_waits_for_a_key_starts_once_it_is_accepted() {
     node.close();
 
     servers.set_key("1");
+    fs::remove_file(servers.store(0).join("cluster.key")).unwrap();
     let node = servers.start(0);
     assert!(!node.cluster().accept_key(&servers.key_file()).unwrap());
     until("the node listens", || servers.is_listening(0));

@@ -1,9 +1,13 @@
 //! Creates the [`Home`] of a command, which prints its problems and progress.
 
-use consilience::Store;
-use consilience_memory::home::{Home, HomeOptions};
+use std::path::Path;
 
-use crate::failure::{Code, Result};
+use consilience::{Store, Ticket};
+use consilience_memory::home::{Home, HomeOptions};
+use consilience_memory::support::text::quoted;
+
+use super::scope::Scope;
+use crate::failure::{Code, Result, require};
 use crate::options::{Cli, ClusterKey};
 use crate::stores::source;
 use crate::ui::output::progress;
@@ -29,6 +33,7 @@ pub fn of(store: &Store, cli: &Cli) -> Result<Home> {
 
 /// Like [`of`], for a command that accepts `--cluster-key`.
 pub fn with_key(store: &Store, key: ClusterKey, cli: &Cli) -> Result<Home> {
+    check_key_file(store, key.cluster_key.as_deref(), cli)?;
     let mut options = HomeOptions::default();
     // The long-running commands run no workflows, so this does not affect them.
     options.is_short_lived = true;
@@ -37,4 +42,25 @@ pub fn with_key(store: &Store, key: ClusterKey, cli: &Cli) -> Result<Home> {
     options.report = Some(|problem| say!("{problem}"));
     options.progress = Some(|| Box::new(progress("syncing", None)));
     Ok(Home::new(store, cli.store()?, options))
+}
+
+/// Fails if adopting the key in `file` would send facts or the keys of shared memories to another
+/// cluster, until the user has agreed with `join --accept-key`.
+pub fn check_key_file(store: &Store, file: Option<&Path>, cli: &Cli) -> Result<()> {
+    // Only the process that has the store open uses the file.
+    let Some(file) = file.filter(|_| !store.is_attached()) else {
+        return Ok(());
+    };
+    if !store.cluster().enters_other_cluster(file)? {
+        return Ok(());
+    }
+
+    let needs_consent = Scope::of_peers(store)?.needs_consent(&Ticket::from_key_file(file)?)?;
+    let path = file.to_string_lossy();
+    let accept = cli.hint_for_store(&format!("join --accept-key {}", quoted(&path)));
+    let why = format!(
+        "{path} holds the key of another cluster, which gets facts and keys only after a yes. If \
+         its machines are your own, run `{accept}` first"
+    );
+    require(!needs_consent, Code::Usage, why)
 }

@@ -3,8 +3,8 @@
 //! [`State`] makes all decisions. A change then takes three steps, and is never rolled back:
 //!
 //! 1. **Prepare.** The history gets the new records as [`Pending`], next to the old ones.
-//! 2. **Commit.** One rename puts the key in place. Readers use the pending records if the key is
-//!    there, and ignore them otherwise.
+//! 2. **Commit.** One rename puts the key into the store. Readers use the pending records if the
+//!    key is there, and ignore them otherwise.
 //! 3. **Settle.** The key file and the records are brought up to date. A start repeats this step.
 //!
 //! The key and its records must change together, or a crash would look like a rollback. Stored
@@ -25,7 +25,9 @@ pub use self::former::{FolderKey, FormerKey};
 use self::history::{History, Pending, fingerprint};
 pub use self::state::KeyFileUse;
 use self::state::{Origin, Refusal, State};
+use super::hold::check_released;
 use super::key_family::{CONCURRENT_KEY, FamilyKey, STALE_KEY};
+use super::membership::has_remotes;
 use super::shared_key::{SharedKey, invalid, random_bytes};
 use crate::directory::{PrivateFile, StoreDir};
 use crate::writer::{Error, ErrorKind, ErrorReason, Result, lock};
@@ -51,6 +53,7 @@ pub struct Keyring {
     former: PrivateFile,
     usage: Option<KeyFileUse>,
     has_peers: bool,
+    has_remotes: bool,
     /// Locked during a change. Holds the last result of [`Keyring::key_for_leaving`].
     change: Arc<Mutex<Option<FamilyKey>>>,
 }
@@ -67,6 +70,7 @@ impl Keyring {
             former: file("former-keys"),
             usage: None,
             has_peers: false,
+            has_remotes: false,
             change: Arc::default(),
         }
     }
@@ -84,6 +88,7 @@ impl Keyring {
         self.key_file = PrivateFile::new(Some(path));
         self.usage = Some(usage);
         self.has_peers = has_peers;
+        self.has_remotes = self.directory().is_some_and(has_remotes);
     }
 
     pub fn directory(&self) -> Option<&Path> {
@@ -135,7 +140,7 @@ impl Keyring {
             state.path = absolute_text(file);
             return if state.is_file_behind() {
                 Ok(state.stored.unwrap_or(key))
-            } else if state.is_overwritten(&key) {
+            } else if state.is_rolled_back(&key) {
                 self.check_offer(&state, key)
             } else {
                 Ok(key)
@@ -167,9 +172,8 @@ impl Keyring {
                 self.check_not_outdated()?;
                 return read_or_create(&self.stored, STORE_REMEDY);
             }
-            Some(KeyFileUse::Override) => self.read_or_create_override(),
             Some(KeyFileUse::ReadWrite) if self.state()?.history.used.is_empty() => {
-                read_or_create(&self.key_file, KEY_FILE_REMEDY)
+                self.read_or_create_key_file()
             }
             Some(_) => self.read_key_file(),
         };
@@ -179,13 +183,9 @@ impl Keyring {
             Some(key) => key.clone(),
             None => self.check_offer(&state, in_file?)?,
         };
-        if state.is_stopgap(&key) {
-            return Ok(key);
-        }
         if let Err(error) = self.commit(&state, None, &key, Origin::Start) {
             // Remotes use the stored key, so replacing it cannot wait for the next start.
-            let next = state.after(None, &key, Origin::Start, false);
-            let can_wait = state.stored.is_none() || state.stored == next.stored;
+            let can_wait = state.stored.as_ref().is_none_or(|stored| *stored == key);
             if !can_wait || error.reason() != Some(ErrorReason::DiskFull) {
                 return Err(error);
             }
@@ -194,21 +194,41 @@ impl Keyring {
         Ok(key)
     }
 
-    /// Creates a missing key file. If it has held a key before, that one may return, so the new key
-    /// is first recorded as a stopgap.
-    fn read_or_create_override(&self) -> Result<FamilyKey> {
-        if let Some(text) = self.key_file.read()? {
-            return parse(&text).ok_or_else(|| damaged(&self.key_file, KEY_FILE_REMEDY));
+    /// Creates a missing key file, and fails if a start would refuse its key. Unlike the node of a
+    /// configuration, the node of a caller that has named the file must not go on with another key.
+    pub fn require_key_file(&self) -> Result<()> {
+        let _change = lock(&self.change);
+        let key = self.read_or_create_key_file()?;
+        let state = self.state()?;
+        // The node's own rotation or `leave` has outdated the file.
+        if state.is_file_behind() || state.left_with().is_some() && state.history.is_past(&key) {
+            return Ok(());
         }
+        self.check_offer(&state, key).map(drop)
+    }
 
-        let key = FamilyKey::ordinary(random_bytes()?);
-        let mut state = self.state_with(None)?;
-        let history = &mut state.history;
-        if history.overrides.contains_key(&state.path) {
-            history.generated.insert(state.path, fingerprint(&key));
-            self.write_records(&state.former, history)?;
+    /// Returns whether taking the key in the key file is like joining another cluster.
+    pub fn enters_other_cluster(&self) -> Result<bool> {
+        Ok(self.state()?.enters_other_cluster())
+    }
+
+    /// Gives a missing key file the store's key, or a new one if the store has never had any.
+    fn read_or_create_key_file(&self) -> Result<FamilyKey> {
+        if self.key_file.read_at_most(KEY_FILE_MAX)?.is_none() {
+            // A file with the key of a copy would release that copy at the next start.
+            self.directory().map_or(Ok(()), check_released)?;
+            self.check_not_outdated()?;
+            let State {
+                stored, history, ..
+            } = self.state()?;
+            let key = match stored {
+                Some(key) if history.used.is_empty() || history.is_current(&key) => key.bytes,
+                None if history.used.is_empty() => random_bytes()?,
+                // Only the file had the key.
+                _ => return self.read_key_file(),
+            };
+            self.key_file.read_or_create(encode(key))?;
         }
-        self.key_file.read_or_create(encode(key.bytes))?;
         self.read_key_file()
     }
 
@@ -231,7 +251,7 @@ impl Keyring {
             if state.in_file.is_some() && state.key_at_start() == state.in_file.as_ref())
     }
 
-    /// Fails if the key file of a configuration is unusable, or has changed under a running node.
+    /// Fails if the key file is unusable, or has changed under a running node.
     pub fn check_key_file(&self, is_running: bool) -> Result<()> {
         let _change = lock(&self.change);
         if !self.is_configured() || self.has_left()? {
@@ -383,23 +403,14 @@ impl Keyring {
         new: &FamilyKey,
         origin: Origin,
     ) -> Result<()> {
-        let mut next = state.after(old, new, origin, false);
-        if next.in_file != state.in_file {
-            self.prepare(state, &next, new)?;
-            match write_key(&self.key_file, encode(new.bytes)) {
-                Err(_) if self.usage == Some(KeyFileUse::ReadWrite) => {
-                    next = state.after(old, new, origin, true);
-                }
-                result => result?,
-            }
-        }
-        if next.stored != state.stored {
+        let mut next = state.after(old, new, origin);
+        if next.stored == state.stored {
+            // The key is in place already, so the records are the change.
+            self.write_records(&next.former, &next.history)?;
+        } else {
             next.history.in_store = Some(fingerprint(new));
             self.prepare(state, &next, new)?;
             self.write_stored(encode(new.bytes))?;
-        } else if next.in_file == state.in_file {
-            // The key is in place already, so the records are the change.
-            self.write_records(&next.former, &next.history)?;
         }
 
         if next.updates_file(origin) && next.in_file.as_ref() != Some(new) {
@@ -429,7 +440,7 @@ impl Keyring {
         let mut history = state.history.clone();
         history.pending = Some(Box::new(Pending {
             key: fingerprint(key),
-            is_in_store: next.stored != state.stored,
+            is_in_store: true,
             history: next.history.clone(),
             former_keys: next.former.to_text(),
         }));
@@ -467,7 +478,7 @@ impl Keyring {
     }
 
     fn is_configured(&self) -> bool {
-        matches!(self.usage, Some(KeyFileUse::Read | KeyFileUse::ReadWrite))
+        self.usage.is_some()
     }
 
     fn state(&self) -> Result<State> {
@@ -483,8 +494,12 @@ impl Keyring {
             stored: self.ordinary_key()?,
             former: self.read_former()?,
             has_peers: self.has_peers,
+            has_remotes: self.has_remotes,
         };
         state.recover();
+        if self.usage.is_some() {
+            state.convert_overrides();
+        }
         Ok(state)
     }
 

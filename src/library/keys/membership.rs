@@ -83,10 +83,14 @@ pub(super) fn has_peers_or_remotes(directory: &Path) -> bool {
         Ok(saved) => !saved.peers.is_empty() || !saved.configured.is_empty(),
         Err(error) => error.kind() != io::ErrorKind::NotFound,
     };
+    has_peers || has_remotes(directory) || directory.join(LAST_EXCHANGE).exists()
+}
+
+/// Whether a remote or a folder uses the key in the store's own file. The exchanges of a store that
+/// has used the network do not show that, because they may have had a key file.
+pub(super) fn has_remotes(directory: &Path) -> bool {
     let remotes = fs::read_dir(directory.join(REMOTES)).into_iter().flatten();
-    has_peers
-        || remotes.flatten().any(|remote| remote.path().is_dir())
-        || directory.join(LAST_EXCHANGE).exists()
+    remotes.flatten().any(|remote| remote.path().is_dir())
         || Membership::of(directory) == Membership::RemotesOnly
 }
 

@@ -40,8 +40,11 @@ pub struct Config {
     /// Peers to connect to, in addition to those that the store remembers: `host:port` or a
     /// multiaddress.
     pub peers: Vec<String>,
-    /// The cluster key file, which is created if missing. Defaults to `cluster.key` in the store.
-    /// A key that has been replaced in this file needs [`Cluster::accept_key`].
+    /// A file with the cluster key, which the store adopts as its own, also for its remotes. A
+    /// missing file is created with the store's key, and each later key is written to it if possible.
+    ///
+    /// Connecting fails until [`Cluster::accept_key`] is called if the store has replaced the file's
+    /// key, or has peers or remotes under a key that did not come from a key file.
     pub cluster_key: Option<PathBuf>,
     /// Whether to discover peers on the local network with mDNS.
     pub mdns: bool,
@@ -228,10 +231,10 @@ impl Cluster<'_> {
         let mut files = Files::new(keyring);
         if let Some(path) = config.cluster_key.clone() {
             files.keyring.check_not_shared()?;
-            let usage = match start {
-                _ if has_peers => KeyFileUse::Read,
-                _ if start.is_from_settings() => KeyFileUse::ReadWrite,
-                _ => KeyFileUse::Override,
+            let usage = if has_peers {
+                KeyFileUse::Read
+            } else {
+                KeyFileUse::ReadWrite
             };
             files.set_key_file(path, usage);
         }
@@ -271,6 +274,10 @@ impl Cluster<'_> {
                 network.listen(settings.is_temporary)?;
             }
             return Ok(());
+        }
+
+        if config.cluster_key.is_some() && !start.is_from_settings() {
+            files.keyring.require_key_file()?;
         }
 
         let mut previous_lists = None;
@@ -383,6 +390,15 @@ impl Cluster<'_> {
             None => return Ok(false),
         };
         Ok(own.is_some_and(|own| own.family == other.family))
+    }
+
+    /// Returns whether connecting with `key_file` would put the store into another cluster. A new
+    /// key in the file that the node already uses is a rotation instead.
+    #[doc(hidden)]
+    pub fn enters_other_cluster(&self, key_file: &Path) -> Result<bool> {
+        let mut files = self.files();
+        files.set_key_file(key_file.into(), KeyFileUse::Read);
+        files.keyring.enters_other_cluster()
     }
 
     /// Lets the node take the key in its key file, even if the store has replaced that key, has

@@ -38,8 +38,8 @@ pub struct ConnectionSettings {
     /// A file with the cluster key as 64 hexadecimal digits, as from `openssl rand -hex 32`. A new
     /// key in the file takes effect at the next start. A key that the store has replaced does not.
     ///
-    /// With `peers`, the file is only read, and the store keeps a copy of the key. Without `peers`,
-    /// an invitation or a join creates the file, and a new key is written to it if possible.
+    /// The store adopts the key, also for its remotes. With `peers`, the file is only read. Without
+    /// them, an invitation or a join creates the file, and a new key is written to it if possible.
     pub key_file: Option<PathBuf>,
     /// See [`Cluster::set_zone`](crate::Cluster::set_zone). Defaults to the saved zone.
     pub zone: Option<String>,

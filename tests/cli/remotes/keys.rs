@@ -203,7 +203,7 @@ fn without_force_pushes_a_rotation_sends_only_its_markers() {
 }
 
 #[test]
-fn serving_with_another_key_than_that_of_the_remotes_warns() {
+fn a_store_whose_remotes_use_another_key_serves_only_once_that_is_accepted() {
     let directory = tempfile::tempdir().unwrap();
     let [store, remote, key] = ["store", "remote", "key"].map(|name| directory.path().join(name));
     fs::create_dir(&remote).unwrap();
@@ -211,32 +211,62 @@ fn serving_with_another_key_than_that_of_the_remotes_warns() {
         &store,
         &["remote", "add", remote.to_str().unwrap(), "--yes"],
     );
-    let warns = || {
-        Served::start(&store, &["--cluster-key", key.to_str().unwrap()]).kill();
-        let log = fs::read_to_string(store.with_extension("log")).unwrap();
-        log.contains("use its own key")
-    };
+    let own = fs::read(store.join("cluster.key")).unwrap();
+    fs::write(&key, "1".repeat(64) + "\n").unwrap();
+    let path = key.to_str().unwrap();
 
-    assert!(warns());
-    fs::copy(store.join("cluster.key"), &key).unwrap();
-    assert!(!warns());
+    let message = crate::fails(&store, 14, &["serve", "--no-mdns", "--cluster-key", path]);
+    assert!(message.contains("join --accept-key"), "{message}");
+    assert_eq!(fs::read(store.join("cluster.key")).unwrap(), own);
+
+    ok(&store, &["join", "--accept-key", path]);
+    Served::start(&store, &["--cluster-key", path]).kill();
+    let adopted = fs::read(store.join("cluster.key")).unwrap();
+    assert_eq!(adopted, fs::read(key).unwrap());
 }
 
 #[test]
-fn rotating_another_key_than_that_of_the_store_warns() {
+fn a_new_key_in_the_file_of_a_server_locks_the_old_one_out_of_its_remote() {
+    let directory = tempfile::tempdir().unwrap();
+    let [store, remote, key, old, thief] =
+        ["store", "remote", "key", "old", "thief"].map(|name| directory.path().join(name));
+    fs::create_dir(&remote).unwrap();
+    let serve = || Served::start(&store, &["--cluster-key", key.to_str().unwrap()]).kill();
+    let remote = remote.to_str().unwrap();
+    serve();
+    ok(&store, &["remember", "--about", "Shop", "Builds with make"]);
+    ok(&store, &["cite", "before", "e"]);
+    ok(&store, &["remote", "add", remote, "--yes"]);
+    fs::copy(store.join("cluster.key"), &old).unwrap();
+    let is_stolen = |pattern| {
+        let old = old.to_str().unwrap();
+        crate::run(&thief, &["exchange", remote, "--cluster-key", old, "--yes"]);
+        crate::run(&thief, &["get", pattern]).status.success()
+    };
+    assert!(is_stolen("before"));
+
+    fs::write(&key, "1".repeat(64)).unwrap();
+    serve();
+    ok(&store, &["cite", "after", "e"]);
+    crate::run(&store, &["sync"]);
+    assert!(!is_stolen("after"));
+}
+
+#[test]
+fn facts_go_to_the_cluster_of_a_key_file_only_after_a_yes() {
     let directory = tempfile::tempdir().unwrap();
     let [store, key] = ["store", "key"].map(|name| directory.path().join(name));
-    ok(&store, &["cite", "tea", "chat"]);
-    let warns = || {
-        let _served = Served::start(&store, &["--cluster-key", key.to_str().unwrap()]);
-        crate::fails(&store, 0, &["invite", "--rotate"]).contains("was not replaced")
-    };
+    ok(&store, &["remember", "--about", "Shop", "Builds with make"]);
+    fs::write(&key, "1".repeat(64)).unwrap();
+    let path = key.to_str().unwrap();
 
-    assert!(!warns());
-    fs::write(store.join("cluster.key"), "1".repeat(64)).unwrap();
-    assert!(warns());
-    fs::copy(store.join("cluster.key"), &key).unwrap();
-    assert!(!warns());
+    for command in [&["invite"][..], &["serve", "--no-mdns"]] {
+        let message = crate::fails(&store, 2, &[command, &["--cluster-key", path]].concat());
+        assert!(message.contains("join --accept-key"), "{message}");
+    }
+    crate::fails(&store, 2, &["join", "--accept-key", path]);
+    ok(&store, &["join", "--accept-key", path, "--yes"]);
+    Served::start(&store, &["--cluster-key", path]).kill();
 }
 
 #[test]

@@ -8,7 +8,6 @@ use consilience::{
 use consilience_memory::home::Home;
 use consilience_memory::remotes::Location;
 use consilience_memory::sharing::summarize_spaces;
-use consilience_memory::support::store::has_key_in_use;
 use consilience_memory::support::time;
 use itertools::Itertools;
 use serde_json::json;
@@ -53,14 +52,7 @@ pub fn invite(
 
     let home = home::with_key(&store, key, cli)?;
     let ticket = home.invite(address, rotate)?;
-    if store.cluster().has_key_of(&ticket)? {
-        remotes::explain_ticket(&ticket, &home.remotes(), None)?;
-    } else if rotate && has_key_in_use(cli.store()?) {
-        say!(
-            "warning: the store's own key, which remotes and `exchange` use, was not replaced. To \
-             replace it, rotate again while the node runs without a key file"
-        );
-    }
+    remotes::explain_ticket(&ticket, &home.remotes(), None)?;
     cli.line(&json!({ "ticket": ticket.as_str() }), &ticket)?;
 
     say!("the ticket contains the cluster key: treat it like a password");

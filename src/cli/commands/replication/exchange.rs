@@ -42,7 +42,7 @@ pub fn exchange(options: &Exchange, cli: &Cli) -> Result<()> {
         .context(options.folder.display())?;
     let store = open_or_create(cli)?;
     if let Some(key) = &options.key {
-        if is_key_of_other_cluster(key, cli.store()?) {
+        if is_other_key(cli.store()?, key) {
             let policy = store
                 .cluster()
                 .space_policy()?
@@ -51,7 +51,7 @@ pub fn exchange(options: &Exchange, cli: &Cli) -> Result<()> {
             Scope::new(&store, &policy)?.confirm_upload(&ticket, options.yes)?;
         }
         adopt_key(cli.store()?, key)?;
-        if is_key_of_other_cluster(key, cli.store()?) {
+        if is_other_key(cli.store()?, key) {
             let file = key.to_string_lossy();
             let join = cli.hint(&format!("join --replace {}", quoted(&file)));
             say!(
@@ -135,11 +135,4 @@ fn print_exchange(report: &Exchanged, memory: Option<&str>, cli: &Cli) -> Result
         say!("{problem}");
     }
     Ok(())
-}
-
-/// Whether a key file differs from the cluster key of a store, so that using it joins a cluster.
-///
-/// An unreadable file does not count, because the exchange then fails before it writes anything.
-pub fn is_key_of_other_cluster(file: &Path, store: &Path) -> bool {
-    is_other_key(store, file)
 }

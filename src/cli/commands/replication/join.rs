@@ -93,7 +93,7 @@ pub fn confirm_and_join(options: Join, cli: &Cli) -> Result<()> {
             None => release::confirm_and_release(options.yes, cli),
         };
     }
-    let mut ticket = match options.ticket.map_or_else(ask_for_ticket, Ok)? {
+    let ticket = match options.ticket.map_or_else(ask_for_ticket, Ok)? {
         path if path != "-" && Path::new(&path).is_file() => Ticket::from_key_file(path.as_ref())?,
         text => read_ticket(text)?,
     };
@@ -106,10 +106,6 @@ pub fn confirm_and_join(options: Join, cli: &Cli) -> Result<()> {
     require(is_personal, Code::Invalid, why)?;
 
     let requested = options.selection.filter(cli)?;
-    if options.key.cluster_key.is_some() && ticket.remote().is_some() {
-        say!("warning: the ticket's remote is not used, because remotes ignore --cluster-key");
-        ticket = ticket.with_remote(None);
-    }
     remotes::confirm_ticket(&ticket, options.yes, cli)?;
     let store = open_or_create(cli)?;
     report_inherited_limits(&store, cli);

@@ -15,7 +15,6 @@ use consilience::{
 };
 use consilience_memory::home::{RunOptions, ServerOptions};
 use consilience_memory::router::open_port;
-use consilience_memory::sharing::PERSONAL;
 use consilience_memory::support::store::{default_if, default_if_offline, shared_spaces};
 use consilience_memory::support::system::host_name;
 use consilience_memory::web::Server;
@@ -128,6 +127,7 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
 
     let name = options.name.or(options.replica).unwrap_or_else(host_name);
     let key = options.key.cluster_key;
+    home::check_key_file(&store, key.as_deref(), cli)?;
     let mut server = ServerOptions::default();
     server.zone = options.zone;
     server.router = options.router;
@@ -160,19 +160,6 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
             report_limits(&store)?;
         }
         report_overrides(&store, cli)?;
-    }
-    if let Some(key) = &key
-        && exchange::is_key_of_other_cluster(key, folder)
-        && !home
-            .remotes()
-            .of_memory(PERSONAL)
-            .unwrap_or_default()
-            .is_empty()
-    {
-        say!(
-            "warning: the remotes of this store use its own key, which differs from that in {}",
-            key.display()
-        );
     }
     let _port = options
         .router

@@ -16,16 +16,17 @@ use crate::keys::key_family::FamilyKey;
 pub struct History {
     /// Each key once. The last one is the current key.
     pub used: Vec<String>,
-    /// The families of the keys that the key file of a configuration has held.
+    /// The families of the keys that a key file has held.
     pub configured: BTreeSet<String>,
     /// The key that `leave` has generated, until a ticket passes it on or the store takes another.
     pub left_with: Option<String>,
-    /// The last key of each file that has overridden the store's key, by absolute path.
+    /// The absolute path of the key file that has last held the node's key.
+    pub key_file: Option<String>,
+    /// The last key of each file that a node has used beside the store's own key, by absolute path.
+    /// Only stored records have any: see `State::convert_overrides`.
     pub overrides: BTreeMap<String, String>,
     /// The earlier keys of those files.
     pub overwritten: BTreeSet<String>,
-    /// The key that a start has generated because one of those files was missing, by absolute path.
-    pub generated: BTreeMap<String, String>,
     /// The key in the key file, while the node has yet to copy the store's key over it.
     pub to_overwrite: Option<String>,
     /// The absolute path of that file. Another file with the same key may be a backup.
@@ -42,7 +43,8 @@ pub struct History {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct Pending {
     pub key: String,
-    /// Whether that file is the store's own, rather than the key file.
+    /// Whether that file is the store's own, rather than the key file. Only stored records can
+    /// have `false`.
     pub is_in_store: bool,
     pub history: History,
     pub former_keys: String,
@@ -54,11 +56,15 @@ impl History {
     }
 
     pub fn is_past(&self, key: &FamilyKey) -> bool {
-        self.used.contains(&fingerprint(key)) && !self.is_current(key)
+        let name = fingerprint(key);
+        self.overwritten.contains(&name) || self.used.contains(&name) && !self.is_current(key)
     }
 
     pub fn set_current(&mut self, key: &FamilyKey) {
-        let key = fingerprint(key);
+        self.set_current_fingerprint(fingerprint(key));
+    }
+
+    pub fn set_current_fingerprint(&mut self, key: String) {
         self.used.retain(|used| *used != key);
         self.used.push(key);
     }

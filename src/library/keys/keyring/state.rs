@@ -4,14 +4,13 @@ use super::former::FormerKeys;
 use super::history::{History, family_fingerprint, fingerprint};
 use crate::keys::key_family::FamilyKey;
 
-/// How a node uses a key file, which is a file outside of the store.
+/// How a node uses a key file, which is a file outside of the store. Either way, the store adopts
+/// the file's key, so that remotes and commands use the same key as the node.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum KeyFileUse {
-    /// The file stands in for the store's own, which may hold the key of another cluster.
-    Override,
-    /// The node copies the key into the store, where commands find it while the server is stopped.
+    /// The node never writes the file.
     Read,
-    /// The node creates the file, and keeps its key there if it can.
+    /// The node creates the file, and copies each new key there if it can.
     ReadWrite,
 }
 
@@ -47,6 +46,8 @@ pub struct State {
     pub history: History,
     pub former: FormerKeys,
     pub has_peers: bool,
+    /// Whether a remote or a folder uses the stored key.
+    pub has_remotes: bool,
 }
 
 impl State {
@@ -67,6 +68,30 @@ impl State {
         }
     }
 
+    /// Converts the records of a node that has used its key file beside the store's own key. The
+    /// key with which it last served becomes the current one, so a stray key in the store loses.
+    pub fn convert_overrides(&mut self) {
+        let overrides = &self.history.overrides;
+        let in_file = self.in_file.as_ref().map(fingerprint);
+        let moved = in_file.filter(|key| overrides.values().any(|served| served == key));
+        let Some(served) = overrides.get(&self.path).cloned().or(moved) else {
+            return;
+        };
+        // The other records are newer.
+        if let Some(key) = &self.in_file
+            && (self.history.is_current(key) || self.former.find(key).is_some())
+        {
+            return;
+        }
+
+        let history = &mut self.history;
+        let copy = self.stored.iter().filter(|key| fingerprint(key) == served);
+        history.configured.extend(copy.map(family_fingerprint));
+        history.left_with.take_if(|key| *key != served);
+        history.key_file = Some(self.path.clone());
+        history.set_current_fingerprint(served);
+    }
+
     /// Decides whether `key` may take the place of the store's key.
     pub fn decide(&self, key: &FamilyKey, origin: Origin) -> Result<(), Refusal> {
         let is_start = origin == Origin::Start;
@@ -74,21 +99,14 @@ impl State {
             return Ok(());
         }
 
-        let former = self.former.find(key);
-        // Overrides can take turns, so the order of their keys alone shows no replacement.
-        let is_past = self.history.is_past(key) && (!self.is_override() || former.is_some());
-        if is_start && (is_past || self.is_overwritten(key)) {
+        if is_start && self.history.is_past(key) {
             return Err(Refusal::Replaced);
         }
 
-        let own = if is_start {
-            self.stored.as_ref()
-        } else {
-            self.own_key()
-        };
-        let Some(own) = own.filter(|own| *own != key) else {
+        let Some(own) = self.stored.as_ref().filter(|own| *own != key) else {
             return Ok(());
         };
+        let former = self.former.find(key);
         // Only `former-keys` shows a rotation that has changed the family.
         if own.succeeds(key) || former.is_some_and(|former| former.is_of_family) {
             Err(Refusal::Replaced)
@@ -105,51 +123,42 @@ impl State {
     pub fn key_at_start(&self) -> Option<&FamilyKey> {
         let offered = self.in_file.as_ref();
         let offered = offered.filter(|key| self.decide(key, Origin::Start).is_ok());
-        if self.is_override() {
-            return offered.or(self.own_key().filter(|_| self.is_file_behind()));
-        }
-        let is_in_use = |key: &&FamilyKey| self.history.is_current(key) || self.is_foreign(key);
+        let is_in_use = |key: &&FamilyKey| {
+            self.history.is_current(key)
+                || self.usage == Some(KeyFileUse::Read) && self.is_foreign(key)
+        };
         let stored = self.stored.as_ref().filter(is_in_use);
         self.left_with().or(offered).or(stored)
     }
 
     /// Returns the node's key if it has left its cluster, and has not entered one since.
     pub fn left_with(&self) -> Option<&FamilyKey> {
-        let key = self.own_key()?;
+        // A stored record can name a key that is only in the key file.
+        let mut keys = self.stored.iter().chain(&self.in_file);
+        let key = keys.find(|key| self.history.left_with == Some(fingerprint(key)))?;
         let returns = matches!(&self.in_file, Some(key) if self.is_accepted(key));
-        (self.history.left_with == Some(fingerprint(key)) && !returns).then_some(key)
+        (!returns).then_some(key)
     }
 
-    /// Returns the state after `new` has replaced `old`, the key of a running node. At most one
-    /// file has another key in that state. `in_store` rules out the key file.
-    pub fn after(
-        &self,
-        old: Option<&FamilyKey>,
-        new: &FamilyKey,
-        origin: Origin,
-        in_store: bool,
-    ) -> Self {
-        // Remotes use the store's file even if the node keeps its key elsewhere. With an outdated
-        // copy, they would go on encrypting for whoever a rotation has excluded.
-        let copy = self.stored.as_ref().filter(|stored| {
-            let is_reinstated = self.is_accepted(new) && stored.family == new.family;
-            let is_in_use = match self.usage {
-                Some(KeyFileUse::Override) => {
-                    self.history.overrides.get(&self.path) == Some(&fingerprint(stored))
-                }
-                Some(KeyFileUse::ReadWrite) => self.history.is_current(stored),
-                Some(KeyFileUse::Read) | None => true,
-            };
-            is_in_use || is_reinstated || Some(*stored) == old || new.succeeds(stored)
-        });
+    /// Returns whether the key in the key file would put the store into another cluster, rather
+    /// than replace the key that the same file has brought.
+    pub fn enters_other_cluster(&self) -> bool {
+        let Some(key) = &self.in_file else {
+            return false;
+        };
+        let is_known = self.is_accepted(key)
+            || self.history.is_current(key)
+            || self.history.key_file.as_ref() == Some(&self.path)
+            || matches!(&self.stored, Some(stored) if stored.family == key.family);
+        !is_known
+    }
 
+    /// Returns the state after `new` has replaced the stored key, and `old`, the key of a running
+    /// node. The key file is not written yet.
+    pub fn after(&self, old: Option<&FamilyKey>, new: &FamilyKey, origin: Origin) -> Self {
         let mut next = self.clone();
-        if in_store || copy.is_some() || !self.may_write_file(origin) {
-            next.stored = Some(new.clone());
-        } else {
-            next.in_file = Some(new.clone());
-        }
-        for old in copy.into_iter().chain(old).filter(|old| *old != new) {
+        next.stored = Some(new.clone());
+        for old in self.stored.iter().chain(old).filter(|old| *old != new) {
             next.former.add(old, new);
             next.history.set_current(old);
             next.history.set_current(new);
@@ -157,43 +166,26 @@ impl State {
         next.record(new, origin);
 
         // An acceptance must not outlast the exclusion of a node.
-        let before = &self.history;
-        let after = &mut next.history;
-        if self.is_accepted(new)
-            || before.used != after.used
-            || before.overwritten != after.overwritten
-        {
-            after.accepted = None;
+        if self.is_accepted(new) || self.history.used != next.history.used {
+            next.history.accepted = None;
         }
-        debug_assert!(
-            next.stored == self.stored || next.in_file == self.in_file,
-            "a change has one commit point"
-        );
         next
     }
 
-    /// Records that the node uses `key`, which is in one of the two files.
+    /// Records that the node uses `key`, which is the stored one.
     pub fn record(&mut self, key: &FamilyKey, origin: Origin) {
-        debug_assert!([self.stored.as_ref(), self.in_file.as_ref()].contains(&Some(key)));
+        debug_assert!(self.stored.as_ref() == Some(key));
         let name = fingerprint(key);
         let outdated = self.in_file.as_ref().filter(|old| *old != key);
         let outdated = outdated.filter(|_| self.updates_file(origin));
         self.history.to_overwrite = outdated.map(fingerprint);
         self.history.to_overwrite_path = outdated.map(|_| self.path.clone());
 
-        if self.is_override() {
-            let earlier = self
-                .history
-                .overrides
-                .insert(self.path.clone(), name.clone());
-            self.history.overwritten.extend(earlier);
-            let generated = self.history.generated.remove(&self.path);
-            self.history.overwritten.extend(generated);
-        } else {
-            self.history.set_current(key);
-            if self.in_file.as_ref() == Some(key) {
-                self.history.configured.insert(family_fingerprint(key));
-            }
+        self.history.set_current(key);
+        if self.in_file.as_ref() == Some(key) {
+            self.history.configured.insert(family_fingerprint(key));
+            self.history.key_file = Some(self.path.clone());
+            self.history.overrides.clear();
         }
         self.history.overwritten.remove(&name);
         self.former.remove(key);
@@ -213,8 +205,8 @@ impl State {
     }
 
     fn may_write_file(&self, origin: Origin) -> bool {
-        // Other nodes may read the file of a configuration, so leaving does not touch it.
-        self.is_override() || (self.usage == Some(KeyFileUse::ReadWrite) && origin != Origin::Leave)
+        // Other nodes may read the file, so leaving does not touch it.
+        self.usage == Some(KeyFileUse::ReadWrite) && origin != Origin::Leave
     }
 
     /// Whether the node has replaced the key in the key file, but has yet to write that file.
@@ -224,30 +216,15 @@ impl State {
             && self.history.to_overwrite_path.as_ref() == Some(&self.path)
     }
 
-    /// Whether another key has taken the place of `key` in a file that overrides the store's own.
-    pub fn is_overwritten(&self, key: &FamilyKey) -> bool {
-        self.history.overwritten.contains(&fingerprint(key))
-    }
-
-    /// Whether `key` only fills in for a key file that was missing, and so replaces no key.
-    pub fn is_stopgap(&self, key: &FamilyKey) -> bool {
-        self.is_override() && self.history.generated.get(&self.path) == Some(&fingerprint(key))
-    }
-
-    fn is_override(&self) -> bool {
-        self.usage == Some(KeyFileUse::Override)
+    /// Whether `key` has been in a key file, and has been replaced since.
+    pub fn is_rolled_back(&self, key: &FamilyKey) -> bool {
+        let history = &self.history;
+        history.overwritten.contains(&fingerprint(key))
+            || history.is_past(key) && history.configured.contains(&family_fingerprint(key))
     }
 
     fn is_accepted(&self, key: &FamilyKey) -> bool {
         self.history.accepted == Some(fingerprint(key))
-    }
-
-    /// The key in the store's own file, or in the file that stands in for it.
-    fn own_key(&self) -> Option<&FamilyKey> {
-        if self.is_override() && !self.is_file_behind() {
-            return self.in_file.as_ref();
-        }
-        self.stored.as_ref()
     }
 
     /// Whether the store is using its own key, for a cluster that the key file has not put it in.
@@ -255,8 +232,13 @@ impl State {
         let history = &self.history;
         match self.usage {
             _ if history.configured.contains(&family_fingerprint(stored)) => false,
-            Some(KeyFileUse::Override) | None => false,
-            Some(KeyFileUse::ReadWrite) => history.is_current(stored),
+            None => false,
+            Some(KeyFileUse::ReadWrite) => {
+                let is_rotated = matches!(&self.in_file, Some(key) if key.succeeds(stored));
+                let has_peers =
+                    history.is_current(stored) || history.used.is_empty() && self.has_peers;
+                !is_rotated && (has_peers || self.has_remotes)
+            }
             // The store has no `key-history.json` yet.
             Some(KeyFileUse::Read) if history.used.is_empty() => {
                 self.has_peers || !self.former.0.is_empty()

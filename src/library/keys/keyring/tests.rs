@@ -2,19 +2,17 @@ use std::fs;
 
 use tempfile::TempDir;
 
-use super::KeyFileUse::{Override, Read, ReadWrite};
+use super::KeyFileUse::{Read, ReadWrite};
 use super::*;
 use crate::directory::faults::{self, Fault};
 
 const FAULTS: [Fault; 3] = [Fault::Kill, Fault::FailedWrite, Fault::FailedSync];
-/// Each use of a key file, and whether the store has a copy of the key.
-const SETUPS: [(Option<KeyFileUse>, bool); 6] = [
+/// Each use of a key file, and whether the store has the key before its first start.
+const SETUPS: [(Option<KeyFileUse>, bool); 4] = [
     (None, true),
     (Some(Read), true),
     (Some(ReadWrite), true),
-    (Some(Override), true),
     (Some(ReadWrite), false),
-    (Some(Override), false),
 ];
 
 fn key(byte: u8) -> FamilyKey {
@@ -104,8 +102,8 @@ fn a_rotation_a_join_and_a_leave_happen_entirely_or_not_at_all() {
             let (result, is_reached) = faults::with(fault, step, || keyring.replace(&old, &new));
 
             let expected = if result.is_ok() { &new } else { &old };
-            assert!(!setup.1 || node.has_stored(expected));
-            if setup.0 == Some(Override) {
+            assert!(node.has_stored(expected));
+            if setup.0 == Some(ReadWrite) && change != "leave" {
                 let for_folders = node.own().key_for_exchange(Some(keyring.key_file.path()));
                 assert!(for_folders.unwrap() == *expected);
             }
@@ -142,7 +140,7 @@ fn a_new_key_in_the_file_and_its_correction_survive_a_fault_at_every_step() {
                 let correct = || node.own().accept(&key(1)).is_ok() && node.starts_with(&key(1));
                 let (is_corrected, in_correction) = faults::with(fault, step, correct);
                 assert!(is_corrected || correct());
-                assert!(node.starts_with(&key(1)) && node.has_stored(&key(1)) == setup.1);
+                assert!(node.starts_with(&key(1)) && node.has_stored(&key(1)));
                 assert!(node.refuses(&new));
                 in_start || in_correction
             });
@@ -152,7 +150,7 @@ fn a_new_key_in_the_file_and_its_correction_survive_a_fault_at_every_step() {
 
 #[test]
 fn a_first_start_and_an_invitation_after_a_leave_survive_a_fault_at_every_step() {
-    for (usage, _) in &SETUPS[..4] {
+    for (usage, _) in &SETUPS[..3] {
         at_every_step(|fault, step| {
             let node = Node(tempfile::tempdir().unwrap(), *usage);
             if *usage == Some(Read) {
@@ -222,7 +220,6 @@ fn a_store_recovers_from_records_that_are_ahead_of_its_key() {
         let lost = rotated(&key(1));
         state.former.add(&key(1), &lost);
         state.history.used = vec![fingerprint(&key(1)), fingerprint(&lost)];
-        state.history.overrides.clear();
         node.own()
             .write_records(&state.former, &state.history)
             .unwrap();
@@ -239,7 +236,7 @@ fn a_store_recovers_from_records_that_are_ahead_of_its_key() {
 
 #[test]
 fn the_copy_of_an_outside_key_follows_a_rotation_by_another_node() {
-    for setup in &SETUPS[1..4] {
+    for setup in &SETUPS[1..] {
         let node = Node::new(*setup);
         let new = rotated(&key(1));
         assert!(!node.refuses(&new) && node.has_stored(&new));
@@ -248,40 +245,65 @@ fn the_copy_of_an_outside_key_follows_a_rotation_by_another_node() {
 
 #[test]
 fn an_outside_key_that_the_store_has_rotated_is_not_used() {
-    for setup in &SETUPS[1..4] {
+    for setup in &SETUPS[1..] {
         let node = Node::new(*setup);
         node.own().replace(&key(1), &rotated(&key(1))).unwrap();
         assert!(node.refuses(&key(1)));
     }
 }
 
+/// Returns a node that has served with `key(1)` in its file, after `key(3)`, and has only the
+/// records of a file that overrides the store's key.
+fn with_override(stored: Option<&FamilyKey>) -> Node {
+    let node = Node(tempfile::tempdir().unwrap(), Some(ReadWrite));
+    node.put("outside", &key(1));
+    let mut history = History::default();
+    let path = absolute_text(&node.0.path().join("outside"));
+    history.overrides.insert(path, fingerprint(&key(1)));
+    history.overwritten.insert(fingerprint(&key(3)));
+    if let Some(stored) = stored {
+        node.put("cluster.key", stored);
+        fs::write(node.0.path().join(NETWORK_KEY), "").unwrap();
+    }
+    node.own().history.write_json(&history).unwrap();
+    node
+}
+
 #[test]
-fn rotating_an_outside_key_keeps_an_unrelated_key_of_the_store() {
-    for setup in &SETUPS[4..] {
-        let node = Node::new(*setup);
-        node.put("cluster.key", &key(2));
-        node.keyring().replace(&key(1), &rotated(&key(1))).unwrap();
-        assert!(node.has_stored(&key(2)));
+fn a_node_keeps_the_key_of_its_override_and_refuses_the_replaced_ones() {
+    for stored in [None, Some(key(1)), Some(key(2))] {
+        for has_rotated_stray in [false, true] {
+            let node = with_override(stored.as_ref());
+            if has_rotated_stray && stored == Some(key(2)) {
+                node.own().replace(&key(2), &rotated(&key(2))).unwrap();
+            }
+            node.put("outside", &key(3));
+            assert!(node.keyring().require_key_file().is_err());
+
+            node.put("outside", &key(1));
+            assert_eq!(node.keyring().enters_other_cluster(), Ok(false));
+            node.keyring().require_key_file().unwrap();
+            assert!(node.starts_with(&key(1)) && node.has_stored(&key(1)));
+            assert!(node.refuses(&key(3)));
+        }
     }
 }
 
 #[test]
-fn a_store_can_use_its_own_key_and_those_of_several_files_in_turn() {
-    let node = Node::new(SETUPS[0]);
-    let keyrings = [
-        node.own(),
-        node.with_file("a", Override),
-        node.with_file("b", Override),
-    ];
-    let keys = keyrings.each_ref().map(|keyring| {
-        let old = keyring.start().unwrap();
-        keyring.replace(&old, &rotated(&old)).unwrap();
-        keyring.start()
-    });
-    assert!(keyrings.map(|keyring| keyring.start()) == keys);
+fn a_stray_key_never_stands_in_for_a_missing_override() {
+    let node = with_override(Some(&key(2)));
+    fs::remove_file(node.0.path().join("outside")).unwrap();
+    assert!(node.keyring().require_key_file().is_err() && node.keyring().start().is_err());
+    assert!(!node.refuses(&key(1)));
+}
 
-    assert!(node.with_file("b", ReadWrite).start() == keys[2]);
-    assert!(node.own().start() == keys[0]);
+#[test]
+fn an_override_does_not_strand_the_remotes_of_another_key() {
+    let node = with_override(Some(&key(2)));
+    fs::create_dir_all(node.0.path().join("remotes/link")).unwrap();
+    assert!(node.keyring().start().is_err() && node.has_stored(&key(2)));
+    node.own().accept(&key(1)).unwrap();
+    assert!(node.starts_with(&key(1)) && node.has_stored(&key(1)));
 }
 
 #[test]
@@ -295,7 +317,7 @@ fn a_merge_never_overwrites_an_ordinary_key() {
 
 #[test]
 fn a_rollback_is_refused_even_if_it_includes_the_file_of_the_store() {
-    for usage in [Read, ReadWrite, Override] {
+    for usage in [Read, ReadWrite] {
         for file in ["cluster.key", "outside"] {
             let node = Node::new(SETUPS[0]);
             let keyring = node.with_file(file, usage);
@@ -311,7 +333,7 @@ fn a_rollback_is_refused_even_if_it_includes_the_file_of_the_store() {
 
 #[test]
 fn an_exchange_refuses_a_rolled_back_file_until_it_is_accepted() {
-    let node = Node::new((Some(Override), false));
+    let node = Node::new((Some(ReadWrite), false));
     let file = node.0.path().join("outside");
     assert!(node.own().key_for_exchange(Some(&file)).is_ok());
     assert!(!node.refuses(&key(2)));
@@ -324,7 +346,7 @@ fn an_exchange_refuses_a_rolled_back_file_until_it_is_accepted() {
 
 #[test]
 fn the_copy_of_an_outside_key_follows_a_key_of_another_family() {
-    for setup in &SETUPS[1..4] {
+    for setup in &SETUPS[1..] {
         let node = Node::new(*setup);
         assert!(!node.refuses(&key(2)) && node.has_stored(&key(2)));
     }
@@ -333,30 +355,23 @@ fn the_copy_of_an_outside_key_follows_a_key_of_another_family() {
 #[test]
 fn an_interrupted_rotation_never_overwrites_a_backup_of_the_key() {
     at_every_step(|fault, step| {
-        let node = Node::new((Some(Override), true));
+        let node = Node::new((Some(ReadWrite), true));
         node.put("backup", &key(1));
         let rotate = || node.keyring().replace(&key(1), &rotated(&key(1)));
         let (result, is_reached) = faults::with(fault, step, rotate);
 
-        let backup = node.with_file("backup", Override);
-        assert_eq!(backup.start().is_err(), result.is_ok());
+        let backup = node.with_file("backup", ReadWrite);
+        assert_eq!(backup.require_key_file().is_err(), result.is_ok());
+        assert_eq!(backup.start() == Ok(key(1)), result.is_err());
         assert!(backup.read_key_file() == Ok(key(1)));
         is_reached
     });
 }
 
 #[test]
-fn a_key_that_is_generated_for_a_missing_file_replaces_nothing() {
-    for has_copy in [false, true] {
-        at_every_step(|fault, step| {
-            let node = Node::new((Some(Override), has_copy));
-            fs::remove_file(node.0.path().join("outside")).unwrap();
-            let (_, is_reached) = faults::with(fault, step, || node.keyring().start());
-            let generated = node.keyring().start().unwrap();
-
-            assert_eq!(node.has_stored(&key(1)), has_copy);
-            assert!(!node.refuses(&key(1)) && node.refuses(&generated));
-            is_reached
-        });
-    }
+fn a_missing_file_gets_the_key_of_the_store() {
+    let node = Node::new(SETUPS[3]);
+    fs::remove_file(node.0.path().join("outside")).unwrap();
+    node.keyring().require_key_file().unwrap();
+    assert!(node.keyring().read_key_file() == Ok(key(1)) && node.starts_with(&key(1)));
 }

@@ -48,7 +48,7 @@ pub struct HomeOptions {
     pub is_short_lived: bool,
     /// Whether the background sync leaves out the shared memories.
     pub skips_shared: bool,
-    /// The key file of the personal node, if it is not in the store.
+    /// A key file for the personal node: see [`Config::cluster_key`].
     pub cluster_key: Option<PathBuf>,
     /// Receives the problems that do not fail a call. By default, they are logged as warnings.
     pub report: Option<fn(&str)>,

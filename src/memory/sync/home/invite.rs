@@ -58,8 +58,7 @@ impl Home {
         // A command does not wait for remotes that its ticket cannot use.
         let skips_sync =
             self.options.is_short_lived && self.remotes().of_memory(PERSONAL)?.is_empty();
-        // Remotes use the store's own key.
-        if skips_sync || !store.cluster().has_key_of(&ticket)? {
+        if skips_sync {
             return Ok(ticket);
         }
         self.add_remote_to(&ticket, PERSONAL)

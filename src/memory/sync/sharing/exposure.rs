@@ -2,12 +2,10 @@
 
 use std::path::Path;
 
-use consilience::exchange::is_other_key;
 use consilience::{Config, SpaceStatus, Store, list_spaces};
 use itertools::Itertools;
 
 use super::memories::SharedMemories;
-use crate::support::store::has_key_in_use;
 
 /// Describes an upload of `spaces`, and of the keys of the shared `memories`. `rest` describes
 /// anything else. Returns `None` if nothing is uploaded.
@@ -57,19 +55,14 @@ pub fn missed_keys_warning(
     directory: &Path,
     config: &Config,
 ) -> Option<&'static str> {
-    let has_own_key = has_key_in_use(directory);
-    let uses_other_key = match &config.cluster_key {
-        Some(file) => !has_own_key || is_other_key(directory, file),
-        None => false,
-    };
     let saved = store.cluster().saved_spaces().unwrap_or_default();
-    if config.spaces.is_none() && saved.list().is_none() && !uses_other_key {
+    if config.spaces.is_none() && saved.list().is_none() {
         return None;
     }
 
     let memories = SharedMemories::new(store, directory).list().ok()?;
     memories.iter().any(|memory| memory.is_attached).then_some(
-        "with limited spaces or another cluster key, this machine does not learn that your other \
-         machines have removed a member of a shared memory. Join with each new ticket here too",
+        "with limited spaces, this machine does not learn that your other machines have removed a \
+         member of a shared memory. Join with each new ticket here too",
     )
 }

@@ -173,11 +173,6 @@ pub fn report_limits(store: &Store) -> Result<()> {
     Ok(())
 }
 
-#[allow(clippy::unnecessary_wraps)]
-pub fn narrowed_spaces(_: &Store, _: &Cli) -> Result<Option<Vec<String>>> {
-    Ok(None) // STUB
-}
-
 /// The spaces of a store that have data, split by the answers of a [`SpacePolicy`].
 ///
 /// Local spaces and spaces that were never written to are in none of the lists.

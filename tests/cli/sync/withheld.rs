@@ -117,6 +117,7 @@ impl Step {
 fn copy_store(original: &Path, copy: &Path) {
     let status = Command::new("cp").arg("-a").args([original, copy]).status();
     assert!(status.unwrap().success());
+    ok(copy, &["join", "--accept-key", "--yes"]);
 }
 
 /// The options that name `spaces`.

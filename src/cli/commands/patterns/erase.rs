@@ -18,7 +18,7 @@ use super::ids::{self, WholeBelief};
 use super::shared_matches;
 use crate::failure::{Code, Result, ensure, require};
 use crate::node::remotes;
-use crate::node::scope::{narrowed_spaces, serve_again};
+use crate::node::scope::serve_again;
 use crate::options::Cli;
 use crate::stores::client_memories::personal_store;
 use crate::stores::source::{is_dropped, open, reach, space};
@@ -99,7 +99,7 @@ fn erase_all(options: &Erase, cli: &Cli) -> Result<()> {
         "nothing was erased",
     )?;
 
-    prepare_to_erase(&store, cli)?;
+    prepare_to_erase(&store)?;
     let timeout = Duration::from_secs(options.timeout);
     let erased = Memory::new(space.clone()).erase_all(&personal_store(cli, &store)?, timeout)?;
     let result = report_erasure(&store, &space, &erased, Found::Something, cli);
@@ -186,7 +186,7 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
         Found::Something
     };
 
-    prepare_to_erase(store, cli)?;
+    prepare_to_erase(store)?;
     let timeout = Duration::from_secs(options.timeout);
     let erased = memory.erase_patterns(selected, &personal_store(cli, store)?, timeout)?;
     report_erasure(store, &space, &erased, found, cli)
@@ -229,13 +229,10 @@ fn refuse_entity_name(space: &Space, id: &str, cli: &Cli) -> Result<()> {
 }
 
 /// Lets an erasure reach the other nodes, if no other process is connected to them.
-pub fn prepare_to_erase(store: &Store, cli: &Cli) -> Result<()> {
+pub fn prepare_to_erase(store: &Store) -> Result<()> {
     if !store.is_attached() {
-        // A node that shares only the named space must not upload the others while it erases.
-        let spaces = narrowed_spaces(store, cli)?;
         store.cluster().connect_when_needed(Config {
             name: host_name(),
-            spaces,
             ..Config::default()
         })?;
     }

@@ -195,7 +195,7 @@ fn erase_about(store: &Store, memory: &Memory, about: &About, yes: bool, cli: &C
     ensure(yes || confirm(&question)?, "nothing was removed")?;
 
     let ids = about.memories.iter().map(|pattern| &pattern.id);
-    prepare_to_erase(store, cli)?;
+    prepare_to_erase(store)?;
     let erased = memory.erase(ids, &personal_store(cli, store)?, ERASE_TIMEOUT)?;
     report_erasure(store, memory.space(), &erased, Found::Something, cli)
 }

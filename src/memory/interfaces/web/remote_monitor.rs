@@ -7,7 +7,8 @@ use std::time::Duration;
 use consilience::Monitor;
 
 use crate::support::sync::lock;
-use crate::sync::remotes::Remotes;
+use crate::sync::remotes::{Obstacle, Remotes};
+use crate::sync::sharing::PERSONAL;
 
 const METRIC: &str = "consilience_remote_failing_seconds";
 
@@ -35,7 +36,11 @@ impl RemoteMonitor {
         };
 
         let mut samples = String::new();
-        let mut problems = Vec::new();
+        // The store's own monitor reports the hold of the personal memory.
+        let mut held = remotes.obstructed().unwrap_or_default();
+        held.retain(|each| each.obstacle == Some(Obstacle::Copy) && each.memory != PERSONAL);
+        let describe = |held| format!("A shared memory is offline: {held}.");
+        let mut problems: Vec<_> = held.iter().map(describe).collect();
         for link in links {
             let memory = link.memory();
             let remote = link.remote().location.to_string();

@@ -573,6 +573,7 @@ impl Store {
             ));
         }
         warnings.extend(report.erasure_warnings());
+        warnings.extend(report.pause_notice());
         warnings.iter().try_for_each(|warning| warn(warning))?;
         if report.skipped_pins > 0 {
             warn("some pins are only in the dump: pass `restore=True` to add them")?;

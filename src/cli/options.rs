@@ -137,7 +137,8 @@ impl Cli {
 
 #[derive(clap::Args)]
 pub struct ClusterKey {
-    /// The cluster key file, created if missing [default: cluster.key in the store]
+    /// A file with the cluster key, which the store adopts for good. Created if missing
+    /// [default: cluster.key in the store]
     #[arg(long, value_name = "FILE")]
     pub cluster_key: Option<PathBuf>,
 }

@@ -31,14 +31,16 @@
 //! pseudonyms, gossip topics and all encryption keys are derived from the whole key. `leave` starts
 //! a new family.
 
+mod files;
 mod hold;
 mod key_family;
 mod keyring;
 mod membership;
 mod shared_key;
 
+pub use self::files::{LAST_EXCHANGE, NETWORK_KEY, PEERS, has_run_node, record_exchange};
 pub use self::hold::{check_released, hold, release};
 pub use self::key_family::{FamilyKey, KeyId, file_names};
-pub use self::keyring::{FolderKey, FormerKey, KeyFileUse, Keyring, NETWORK_KEY};
-pub use self::membership::{LAST_EXCHANGE, Membership, PEERS, has_run_node, record_exchange};
+pub use self::keyring::{FolderKey, FormerKey, KeyFileUse, Keyring};
+pub use self::membership::Membership;
 pub use self::shared_key::SharedKey;

@@ -144,7 +144,7 @@ fn a_drop_fails_a_backup_only_during_the_turn_of_its_tenant() {
 mod withheld {
     use std::fs;
 
-    use consilience::{Config, ErrorKind, Loaded, PlacementState, SpaceName, Store};
+    use consilience::{Config, Loaded, PlacementState, SpaceName, Store};
 
     use super::{back_up, dump, open};
 
@@ -265,15 +265,12 @@ mod withheld {
     }
 
     #[test]
-    fn a_store_that_cannot_pause_loads_nothing() {
+    fn an_in_memory_store_keeps_the_pauses_when_it_connects() {
         let backup = limited_backup();
         let store = Store::in_memory().unwrap();
-        let error = store.load(&mut backup.as_bytes(), None).unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::NotConnected);
-        assert_eq!(store.spaces().unwrap(), [] as [SpaceName; 0]);
+        store.load(&mut backup.as_bytes(), None).unwrap();
 
         connect(&store);
-        store.load(&mut backup.as_bytes(), None).unwrap();
         let mut placement = store.cluster().placement().unwrap();
         placement.retain(|each| each.state == PlacementState::Replicated);
         let replicated: Vec<_> = placement.into_iter().map(|each| each.space).collect();

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use consilience::{Store, Ticket};
+use consilience::{SpacePolicy, Store, Ticket};
 use consilience_memory::home::{Home, HomeOptions};
 use consilience_memory::support::text::quoted;
 
-use super::scope::Scope;
+use super::scope::{Scope, named_space};
 use crate::failure::{Code, Result, require};
 use crate::options::{Cli, ClusterKey};
 use crate::stores::source;
@@ -33,7 +33,8 @@ pub fn of(store: &Store, cli: &Cli) -> Result<Home> {
 
 /// Like [`of`], for a command that accepts `--cluster-key`.
 pub fn with_key(store: &Store, key: ClusterKey, cli: &Cli) -> Result<Home> {
-    check_key_file(store, key.cluster_key.as_deref(), cli)?;
+    let sent = |policy: SpacePolicy| policy.requesting(named_space(cli));
+    check_key_file(store, key.cluster_key.as_deref(), sent, cli)?;
     let mut options = HomeOptions::default();
     // The long-running commands run no workflows, so this does not affect them.
     options.is_short_lived = true;
@@ -45,8 +46,14 @@ pub fn with_key(store: &Store, key: ClusterKey, cli: &Cli) -> Result<Home> {
 }
 
 /// Fails if adopting the key in `file` would send facts or the keys of shared memories to another
-/// cluster, until the user has agreed with `join --accept-key`.
-pub fn check_key_file(store: &Store, file: Option<&Path>, cli: &Cli) -> Result<()> {
+/// cluster, until the user has agreed with `join --accept-key`. `sent` turns the store's policy
+/// into the one that the command is going to follow.
+pub fn check_key_file(
+    store: &Store,
+    file: Option<&Path>,
+    sent: impl FnOnce(SpacePolicy) -> SpacePolicy,
+    cli: &Cli,
+) -> Result<()> {
     // Only the process that has the store open uses the file.
     let Some(file) = file.filter(|_| !store.is_attached()) else {
         return Ok(());
@@ -55,7 +62,8 @@ pub fn check_key_file(store: &Store, file: Option<&Path>, cli: &Cli) -> Result<(
         return Ok(());
     }
 
-    let needs_consent = Scope::of_peers(store)?.needs_consent(&Ticket::from_key_file(file)?)?;
+    let policy = sent(store.cluster().space_policy()?);
+    let needs_consent = Scope::new(store, &policy)?.needs_consent(&Ticket::from_key_file(file)?)?;
     let path = file.to_string_lossy();
     let accept = cli.hint_for_store(&format!("join --accept-key {}", quoted(&path)));
     let why = format!(

@@ -121,6 +121,11 @@ impl Filter {
     }
 }
 
+/// Returns the space of `--space`, if that is a valid name.
+pub fn named_space(cli: &Cli) -> Option<SpaceName> {
+    SpaceName::new(cli.space.as_deref()?).ok()
+}
+
 /// Returns what must follow `serve` in our advice, because a plain `serve` lifts the saved
 /// addresses and turns mDNS on.
 pub fn keep_limits(store: &Store) -> &'static str {
@@ -170,7 +175,22 @@ pub fn report_limits(store: &Store) -> Result<()> {
     if !limits.is_empty() {
         say!("this node's limits are: {limits} ({})", remedies.join("; "));
     }
+    report_withheld_memories(store);
     Ok(())
+}
+
+/// Names the shared memories of a limited store, which its personal channels do not carry.
+fn report_withheld_memories(store: &Store) {
+    let is_limited = matches!(store.cluster().saved_spaces(), Ok(saved) if saved.list().is_some());
+    let directory = store.directory().filter(|_| is_limited);
+    let names = directory.map_or_default(|directory| attached_names(store, &directory));
+    if !names.is_empty() {
+        say!(
+            "this store is limited to certain spaces, so these shared memories sync only through \
+             their own peers and remotes: {}",
+            names.join(", ")
+        );
+    }
 }
 
 /// The spaces of a store that have data, split by the answers of a [`SpacePolicy`].
@@ -282,7 +302,7 @@ impl Scope {
         Ok(false)
     }
 
-    /// Lists the spaces that are not shared.
+    /// Lists the spaces and the shared memories that are not sent.
     pub fn report_withheld(&self) {
         if !self.paused.is_empty() {
             say!(
@@ -296,5 +316,6 @@ impl Scope {
                 summarize_spaces(&self.excluded)
             );
         }
+        report_withheld_memories(&self.store);
     }
 }

@@ -10,8 +10,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-use super::keyring::Keyring;
-use super::membership::has_peers_or_remotes;
+use super::files::{CLUSTER_KEY, has_peers_or_remotes};
 use crate::directory::{PrivateFile, is_copy};
 use crate::platform::sync_directory;
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
@@ -57,5 +56,10 @@ pub fn release(directory: &Path) -> io::Result<()> {
 
 /// The contacts and remotes of a shared store are listed elsewhere, in the personal one.
 fn may_sync(directory: &Path) -> bool {
-    has_peers_or_remotes(directory) || Keyring::of(Some(directory)).shared_key() != Ok(None)
+    // Only a shared key is JSON.
+    let may_be_shared = match fs::read(directory.join(CLUSTER_KEY)) {
+        Ok(key) => key.starts_with(b"{"),
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
+    };
+    may_be_shared || has_peers_or_remotes(directory)
 }

@@ -25,17 +25,13 @@ pub use self::former::{FolderKey, FormerKey};
 use self::history::{History, Pending, fingerprint};
 pub use self::state::KeyFileUse;
 use self::state::{Origin, Refusal, State};
+use super::files::{CLUSTER_KEY, has_remotes};
 use super::hold::check_released;
 use super::key_family::{CONCURRENT_KEY, FamilyKey, STALE_KEY};
-use super::membership::has_remotes;
 use super::shared_key::{SharedKey, invalid, random_bytes};
 use crate::directory::{PrivateFile, StoreDir};
 use crate::writer::{Error, ErrorKind, ErrorReason, Result, lock};
 
-/// The file in the store's directory that holds the node's private key. Created on first connect.
-pub const NETWORK_KEY: &str = "network.key";
-/// The file in the store's directory that holds its cluster key.
-pub(super) const CLUSTER_KEY: &str = "cluster.key";
 /// The most bytes that are read for a key of 64 digits, in case the user names a wrong file.
 const KEY_FILE_MAX: u64 = 1024;
 const KEY_FILE_REMEDY: &str = "copy it from another node of the cluster";

@@ -15,7 +15,7 @@ use super::settings::{Settings, parse_addresses, parse_peer_address, parse_peer_
 use super::transport::DEFAULT_PORT;
 use crate::keys::{KeyFileUse, Keyring};
 use crate::process::{Joined, NetworkCall, PreparedNetwork};
-use crate::spaces::{NamedBy, ServerLimits};
+use crate::spaces::{NamedBy, ServerLimits, SpaceLists};
 use crate::store::{Cluster, Ticket};
 use crate::writer::{Error, ErrorReason, Result};
 
@@ -76,7 +76,41 @@ enum Start {
     },
 }
 
+fn check_name(name: &str) -> Result<()> {
+    let length = name.len();
+    if length > NAME_MAX {
+        return Err(invalid(format!(
+            "node name has {length} bytes, but the limit is {NAME_MAX}"
+        )));
+    }
+    Ok(())
+}
+
 impl Start {
+    /// Returns how the same node starts after a handover.
+    fn again(self) -> Self {
+        match self {
+            Self::Now | Self::ForCommand => Self::WhenNeeded,
+            Self::AsServer { keeps_limits } => Self::AsServerAgain { keeps_limits },
+            Self::FromSettings => Self::FromSettingsAgain,
+            other => other,
+        }
+    }
+
+    /// Saves the spaces that this start names. A configuration without any lifts only its own.
+    fn change_list(self, lists: &mut SpaceLists, named: Option<Vec<SpaceName>>) {
+        match (named, self) {
+            (Some(spaces), Self::FromSettings) => {
+                lists.named = Some((spaces, NamedBy::Configuration));
+            }
+            (Some(spaces), _) => lists.named = Some((spaces, NamedBy::Call)),
+            (None, Self::FromSettings) => {
+                lists.named.take_if(|(_, by)| *by == NamedBy::Configuration);
+            }
+            (None, _) => {}
+        }
+    }
+
     fn is_immediate(self) -> bool {
         matches!(self, Self::Now | Self::ForCommand | Self::AsServer { .. })
     }
@@ -220,15 +254,10 @@ impl Cluster<'_> {
                 .ok_or_else(|| Error::locked(ErrorReason::StoreInUse, why))
         };
         let keyring = Keyring::of_open(local()?.store_dir().as_ref());
-        let length = config.name.len();
-        if length > NAME_MAX {
-            return Err(invalid(format!(
-                "node name has {length} bytes, but the limit is {NAME_MAX}"
-            )));
-        }
+        check_name(&config.name)?;
 
         let has_peers = start.is_from_settings() && !config.peers.is_empty();
-        let mut files = Files::new(keyring);
+        let mut files = self.files_with(keyring);
         if let Some(path) = config.cluster_key.clone() {
             files.keyring.check_not_shared()?;
             let usage = if has_peers {
@@ -241,30 +270,11 @@ impl Cluster<'_> {
 
         let mut settings = start.settings(&config, zone.clone())?;
         let named = settings.spaces.take_if(|_| start != Start::ForCommand);
-        let change_list = |lists: &mut crate::SpaceLists| match (named.clone(), start) {
-            (Some(spaces), Start::FromSettings) => {
-                lists.named = Some((spaces, NamedBy::Configuration));
-            }
-            (Some(spaces), _) => lists.named = Some((spaces, NamedBy::Call)),
-            (None, Start::FromSettings) => {
-                lists.named.take_if(|(_, by)| *by == NamedBy::Configuration);
-            }
-            (None, _) => {}
-        };
+        let change_list = |lists: &mut SpaceLists| start.change_list(lists, named.clone());
 
         let network = local()?.network();
-        if let Err(error) = self.check_released() {
-            let is_configured = !config.peers.is_empty() && files.keyring.starts_with_key_file();
-            if is_configured && network.is_none() {
-                // Remotes use the store's key, so that must be current first.
-                files.keyring.start()?;
-                local()?.call_network(NetworkCall::Release)?;
-            } else if start == Start::Now {
-                return Err(error);
-            } else if start != Start::ForCommand {
-                tracing::warn!("{error}");
-            }
-        }
+        let is_configured = !config.peers.is_empty() && network.is_none();
+        self.check_hold(&files, start, is_configured)?;
         if let Some(network) = network {
             // Like the other settings, those of a configuration do not change a running node.
             if named.is_some() {
@@ -336,12 +346,7 @@ impl Cluster<'_> {
         }
 
         // Reconnect if this process hands the store over and later reopens it.
-        let start = match start {
-            Start::Now | Start::ForCommand => Start::WhenNeeded,
-            Start::AsServer { keeps_limits } => Start::AsServerAgain { keeps_limits },
-            Start::FromSettings => Start::FromSettingsAgain,
-            other => other,
-        };
+        let start = start.again();
         // By then, another program may have named other spaces.
         let config = Config {
             spaces: None,
@@ -352,6 +357,26 @@ impl Cluster<'_> {
                 .cluster()
                 .start_network(config.clone(), zone.clone(), start)
         });
+        Ok(())
+    }
+
+    /// Releases a copy whose node is about to start with peers and a key file. Otherwise a held
+    /// store fails an explicit start, and runs offline in any other.
+    fn check_hold(&self, files: &Files, start: Start, starts_with_peers: bool) -> Result<()> {
+        let Err(error) = self.check_released() else {
+            return Ok(());
+        };
+        if starts_with_peers && files.keyring.starts_with_key_file() {
+            // Remotes use the store's key, so that must be current first.
+            files.keyring.start()?;
+            if let Some(local) = self.store.local() {
+                local.call_network(NetworkCall::Release)?;
+            }
+        } else if start == Start::Now {
+            return Err(error);
+        } else if start != Start::ForCommand {
+            tracing::warn!("{error}");
+        }
         Ok(())
     }
 
@@ -413,7 +438,12 @@ impl Cluster<'_> {
     }
 
     pub(super) fn files(&self) -> Files {
-        Files::new(Keyring::of(self.store.access().folder().as_deref()))
+        self.files_with(Keyring::of(self.store.access().folder().as_deref()))
+    }
+
+    fn files_with(&self, keyring: Keyring) -> Files {
+        let local = self.store.local();
+        Files::new(keyring).or_spaces_in(local.as_ref().map(|local| &local.spaces_in_memory))
     }
 
     /// Joins the cluster of a ticket, and returns when a peer is connected. If that fails, the

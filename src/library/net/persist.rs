@@ -136,6 +136,15 @@ impl Files {
         }
     }
 
+    /// Keeps the saved spaces in `file`, if the store has no directory.
+    #[must_use]
+    pub fn or_spaces_in(mut self, file: Option<&PrivateFile>) -> Self {
+        if let (None, Some(file)) = (self.keyring.directory(), file) {
+            self.spaces = file.clone();
+        }
+        self
+    }
+
     /// Takes the cluster key from the file at `path`.
     pub fn set_key_file(&mut self, path: PathBuf, usage: KeyFileUse) {
         let has_peers = !self.read_peers().is_ok_and(|saved| saved.peers.is_empty());

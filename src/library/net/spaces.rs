@@ -17,7 +17,7 @@ impl Cluster<'_> {
     /// apply again if a later [`Config::spaces`](crate::Config::spaces) is lifted. `None` only
     /// withdraws the choice.
     ///
-    /// The choice also applies to a running node. Only an in-memory store must be connected first.
+    /// The choice also applies to a running node.
     pub fn choose_spaces(&self, spaces: Option<&[SpaceName]>) -> Result<()> {
         let choose = |lists: &mut SpaceLists| {
             lists.chosen = spaces.map(<[_]>::to_vec);
@@ -39,7 +39,7 @@ impl Cluster<'_> {
         change(&mut new);
 
         match self.store.network(&NetworkCall::set_lists(new.clone())) {
-            Err(error) if self.is_offline_on_disk(&error) => {
+            Err(error) if error.kind() == ErrorKind::NotConnected => {
                 self.files().change_lists(|lists| *lists = new)
             }
             result => result.map(|()| previous),
@@ -48,7 +48,7 @@ impl Cluster<'_> {
 
     /// Pauses a space of a store whose node is not running, or else returns that node's `error`.
     pub(crate) fn pause_offline(&self, space: SpaceName, error: crate::Error) -> Result<()> {
-        if !self.is_offline_on_disk(&error) || space.is_local() {
+        if error.kind() != ErrorKind::NotConnected || space.is_local() {
             return Err(error);
         }
         self.store.existing_space(&space)?;
@@ -57,10 +57,6 @@ impl Cluster<'_> {
         saved.added.remove(&space);
         saved.paused.insert(space);
         self.files().save_spaces(&saved)
-    }
-
-    fn is_offline_on_disk(&self, error: &crate::Error) -> bool {
-        error.kind() == ErrorKind::NotConnected && self.store.access().folder().is_some()
     }
 
     /// Reads the effects of [`Config::spaces`](crate::Config::spaces), [`Cluster::choose_spaces`],

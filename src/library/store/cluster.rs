@@ -142,8 +142,8 @@ impl Cluster<'_> {
     /// space stays readable and writable. The setting is persistent, and overrides
     /// `Config::spaces`.
     ///
-    /// Fails with [`ErrorKind::NotFound`] if the space does not exist. Only an in-memory store must
-    /// be connected first.
+    /// Fails with [`ErrorKind::NotFound`] if the space does not exist. The store need not be
+    /// connected.
     pub fn pause_space(&self, space: &str) -> Result<()> {
         let space = SpaceName::new(space)?;
         let paused = self.store.network(&NetworkCall::pause_space(space.clone()));

@@ -3,8 +3,9 @@
 use std::fs::{self, File};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
-use consilience::{Config, ConnectionSettings, Store};
+use consilience::{Cluster, Config, ConnectionSettings, Store};
 use serde_json::json;
 
 use super::{Machine, World};
@@ -328,6 +329,11 @@ fn status_and_the_hook_name_what_a_limit_keeps_from_syncing() {
         laptop.says(0, "status", notice);
         assert!(start.contains(notice), "{start}");
     }
+
+    let exchange = format!("exchange {}", folder(&world, "drive").display());
+    for command in ["sync", &exchange] {
+        laptop.says(0, command, "their own peers and remotes: shop");
+    }
 }
 
 #[test]
@@ -377,4 +383,58 @@ fn a_script_uploads_facts_to_another_cluster_only_with_yes() {
     ada.ok(&format!("{join} --yes"));
     assert!(ben.ok("dump --all").contains("diabetes"));
     ada.ok(&join);
+}
+
+#[test]
+fn the_yes_covers_what_the_store_sends_under_its_new_key() {
+    let world = World::new();
+    let (ada, ben) = (world.machine("ada"), world.machine("ben"));
+    let _served = Served::start(&ben.store, &[]);
+    let key = ben.store.join("cluster.key");
+    let key = format!("--cluster-key {}", key.display());
+    ada.ok("remember Has diabetes");
+
+    let drive = folder(&world, "drive");
+    let exchange = format!("--space team exchange {} {key}", drive.display());
+    ada.says(2, &exchange, "nothing was uploaded");
+
+    limit(&ada, "team").kill();
+    for option in ["--lift-limits", "--replicate default"] {
+        ada.says(2, &format!("serve {key} {option}"), "only after a yes");
+    }
+
+    ada.ok(&format!("join --replace {}", ben.ok("invite").trim()));
+    let open = &mut ada.command("--json open --no-browser --sync");
+    Served::run(open, Stdio::null()).kill();
+    ada.ok("sync");
+    assert!(!ben.ok("dump --all").contains("diabetes"));
+}
+
+#[test]
+fn a_copy_is_limited_only_by_a_command_that_has_taken_effect() {
+    let world = World::new();
+    let [ada, ben, copy] = ["ada", "ben", "copy"].map(|name| world.machine(name));
+    ada.ok("remember Has diabetes");
+    let remote = folder(&world, "remote");
+    ada.ok(&format!("remote add {} --yes", remote.display()));
+    let mut cp = Command::new("cp");
+    cp.arg("-aT").args([&ada.store, &copy.store]);
+    assert!(cp.status().unwrap().success());
+    let list = || {
+        let saved = Cluster::saved_spaces_in(&copy.store).unwrap();
+        saved.list().map(|list| list[0].to_string())
+    };
+
+    copy.says(14, "invite --replicate team", "copied or restored");
+    assert_eq!(list(), None);
+
+    // The copy takes the key, although the issuer is offline.
+    ben.ok("--space team cite tea ep-1");
+    let join = format!(
+        "join --replace --replicate team {}",
+        ben.ok("invite").trim()
+    );
+    copy.run(13, &join);
+    assert_eq!(copy.key(), ben.key());
+    assert_eq!(list().unwrap(), "team");
 }

@@ -241,7 +241,7 @@ fn a_copy_holds_its_remotes_and_each_shared_memory() {
     ok(&copy, &["join", "--yes", tickets[0].trim()]);
     assert_eq!(held(), ["personal", "club"]);
     release(&copy);
-    assert!(held().is_empty());
+    assert_eq!(held(), [""; 0]);
     ok(&copy, &["sync"]);
 }
 
@@ -267,12 +267,13 @@ fn a_reboot_and_new_file_numbers_do_not_hold_a_store() {
     let path = cluster.original.join("FORMAT");
     let mut fields = String::new();
     for line in fs::read_to_string(&path).unwrap().lines() {
-        fields += &match line.split_once(' ') {
+        let line = match line.split_once(' ') {
             Some(("check", _)) => break,
             Some(("boot", _)) => "boot earlier\n".into(),
             Some(("file", id)) => format!("file 1{id}\n"),
             _ => format!("{line}\n"),
         };
+        fields += &line;
     }
     let check = &blake3::hash(fields.as_bytes()).to_hex()[..8];
     fs::write(&path, format!("{fields}check {check}\n").repeat(2)).unwrap();

@@ -354,6 +354,7 @@ impl World {
 
     /// Joins with a store that is in no cluster, and saves the remote.
     fn enter_cluster(&mut self, list: List) {
+        self.limits.enter_cluster();
         self.join(list);
         self.run(&["remote", "add", self.folder(REMOTE), "--yes"]);
     }
@@ -405,7 +406,7 @@ impl World {
                 self.run(&["placement", "pause", space]);
             }
             Through::Library => {
-                self.with_store(|store| store.cluster().pause_space(space).unwrap())
+                self.with_store(|store| store.cluster().pause_space(space).unwrap());
             }
         }
         self.limits.pause(space);

@@ -43,15 +43,20 @@ pub fn invite(
     }
 
     // The list must be in force before any peer can use the ticket.
+    let mut previous_lists = None;
     if let (Filter::Only(spaces), false) = (&requested, is_running) {
         let named = Some((spaces.clone(), NamedBy::Call));
-        store.cluster().change_lists(|lists| lists.named = named)?;
+        previous_lists = Some(store.cluster().change_lists(|lists| lists.named = named)?);
     }
     let filter = &Filter::of_store(&store)?;
     let scope = Scope::of_peers(&store)?;
 
-    let home = home::with_key(&store, key, cli)?;
-    let ticket = home.invite(address, rotate)?;
+    let invited =
+        home::with_key(&store, key, cli).and_then(|home| Ok((home.invite(address, rotate)?, home)));
+    if let (Err(_), Some(previous)) = (&invited, previous_lists) {
+        store.cluster().change_lists(|lists| *lists = previous)?;
+    }
+    let (ticket, home) = invited?;
     remotes::explain_ticket(&ticket, &home.remotes(), None)?;
     cli.line(&json!({ "ticket": ticket.as_str() }), &ticket)?;
 
@@ -163,7 +168,7 @@ fn describe_ticket(store: &Store, filter: &Filter, scope: &Scope) -> Result<()> 
             say!("the ticket grants access to the whole store, which is currently empty");
         }
         Filter::All => {
-            say!("the ticket grants access to the whole store, including future spaces: {spaces}")
+            say!("the ticket grants access to the whole store, including future spaces: {spaces}");
         }
     }
     if !scope.memories.is_empty() {

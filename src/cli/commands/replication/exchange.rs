@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::failure::{Code, Context, Failure, Result, ensure};
 use crate::node::remotes;
-use crate::node::scope::Scope;
+use crate::node::scope::{Scope, named_space};
 use crate::options::Cli;
 use crate::stores::source::open_or_create;
 use crate::ui::output::Stdout;
@@ -43,10 +43,13 @@ pub fn exchange(options: &Exchange, cli: &Cli) -> Result<()> {
     let store = open_or_create(cli)?;
     if let Some(key) = &options.key {
         if is_other_key(cli.store()?, key) {
-            let policy = store
-                .cluster()
-                .space_policy()?
-                .exchanging(cli.space.clone());
+            let policy = store.cluster().space_policy()?;
+            // A store that keeps the key sends its other spaces with the next exchange.
+            let policy = if store.cluster().membership().has_used_network() {
+                policy.exchanging(cli.space.clone())
+            } else {
+                policy.requesting(named_space(cli))
+            };
             let ticket = Ticket::from_key_file(key)?;
             Scope::new(&store, &policy)?.confirm_upload(&ticket, options.yes)?;
         }

@@ -66,7 +66,7 @@ pub fn describe_upload(ticket: &Ticket, cli: &Cli) -> Result<Option<(String, boo
 
     let mut policy = home.store().cluster().space_policy()?;
     if let Some(spaces) = chosen_spaces(cli)? {
-        policy = policy.choosing(spaces);
+        policy = policy.choosing(Some(spaces));
     }
     let scope = Scope::new(home.store(), &policy)?;
     let needs_consent = scope.needs_consent(ticket)?;
@@ -115,7 +115,7 @@ pub fn confirm_and_join(options: Join, cli: &Cli) -> Result<()> {
     settings.replace = options.replace;
     if let Filter::Only(spaces) = &requested {
         settings.spaces = Some(spaces.clone());
-        policy = policy.choosing(spaces.clone());
+        policy = policy.choosing(Some(spaces.clone()));
     }
 
     let confirm = || Scope::new(&store, &policy)?.confirm_upload(&ticket, options.yes);

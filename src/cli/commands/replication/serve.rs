@@ -10,8 +10,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use consilience::{
-    Config, ErrorKind, ErrorReason, PeerState, PeerStatus, PlacementState, SpaceName, Store,
-    Withheld, list_spaces,
+    Config, ErrorKind, ErrorReason, PeerState, PeerStatus, PlacementState, SpaceName, SpacePolicy,
+    Store, Withheld, list_spaces,
 };
 use consilience_memory::home::{RunOptions, ServerOptions};
 use consilience_memory::router::open_port;
@@ -127,7 +127,12 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
 
     let name = options.name.or(options.replica).unwrap_or_else(host_name);
     let key = options.key.cluster_key;
-    home::check_key_file(&store, key.as_deref(), cli)?;
+    let sent = |policy: SpacePolicy| match &filter {
+        Filter::Only(spaces) => policy.choosing(Some(spaces.clone())),
+        Filter::All if options.lift_limits => policy.choosing(None),
+        Filter::All => policy,
+    };
+    home::check_key_file(&store, key.as_deref(), sent, cli)?;
     let mut server = ServerOptions::default();
     server.zone = options.zone;
     server.router = options.router;

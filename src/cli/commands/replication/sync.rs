@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::node::scope::report_inherited_limits;
+use crate::node::scope::{named_space, report_inherited_limits};
 use consilience::{ErrorKind, PeerStatus, SpaceName, list_spaces};
 use consilience_memory::home::Home;
 use consilience_memory::remotes::{Location, Remotes, Report, StaleCopy};
@@ -97,10 +97,7 @@ fn with_known(remote: Option<&Location>, timeout: u64, key: ClusterKey, cli: &Cl
     let home = home::with_key(&open(cli)?, key, cli)?;
     report_inherited_limits(home.store(), cli);
     let selected = remotes::selected_id(home.memories(), cli)?;
-    let space = cli
-        .space
-        .as_deref()
-        .and_then(|name| SpaceName::new(name).ok());
+    let space = named_space(cli);
     let timeout = Duration::from_secs(timeout);
     if let Some(space) = &space {
         announce_first_copies(&home, selected.as_deref(), remote, space);

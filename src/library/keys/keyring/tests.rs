@@ -5,6 +5,7 @@ use tempfile::TempDir;
 use super::KeyFileUse::{Read, ReadWrite};
 use super::*;
 use crate::directory::faults::{self, Fault};
+use crate::keys::NETWORK_KEY;
 
 const FAULTS: [Fault; 3] = [Fault::Kill, Fault::FailedWrite, Fault::FailedSync];
 /// Each use of a key file, and whether the store has the key before its first start.

@@ -114,12 +114,12 @@ impl SpacePolicy {
         }
     }
 
-    /// Returns the policy that applies after [`choose_spaces`](crate::Cluster::choose_spaces).
+    /// Returns the policy that applies once `spaces` is the store's list, or it has none.
     #[must_use]
-    pub fn choosing(mut self, spaces: Vec<SpaceName>) -> Self {
+    pub fn choosing(mut self, spaces: Option<Vec<SpaceName>>) -> Self {
         let mut saved = self.saved.saved().clone();
         saved.set_lists(SpaceLists {
-            chosen: Some(spaces),
+            chosen: spaces,
             named: None,
         });
         self.saved = SortedSpaces::new(saved);

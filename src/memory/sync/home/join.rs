@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use consilience::{Joined, SpaceLists, SpaceName, Ticket};
+use consilience::{Joined, NamedBy, SpaceLists, SpaceName, Ticket};
 
 use super::handle::Home;
 use crate::error::{Error, Result};
@@ -78,6 +78,13 @@ impl Home {
                 named: None,
             };
             previous_lists = Some(cluster.change_lists(|lists| *lists = chosen)?);
+        } else if before.limits.spaces.is_some() && !cluster.has_key_family_of(ticket)? {
+            // The user has agreed to these spaces only, so returning to the choice adds none.
+            previous_lists = Some(cluster.change_lists(|lists| {
+                if let Some((spaces, NamedBy::Call)) = &lists.named {
+                    lists.chosen = Some(spaces.clone());
+                }
+            })?);
         }
         let entered = self.change_cluster(|remotes| {
             if self.options.is_short_lived {
@@ -85,7 +92,10 @@ impl Home {
             }
             remotes.join(ticket, options.replace)
         });
-        if let (Err(_), Some(previous)) = (&entered, previous_lists) {
+        // A join can fail after the store has taken the key. The choice must then stay.
+        if let (Err(_), Some(previous)) = (&entered, previous_lists)
+            && !cluster.has_key_of(ticket)?
+        {
             cluster.change_lists(|lists| *lists = previous)?;
         }
         let (issuer, former_remotes) = entered?;

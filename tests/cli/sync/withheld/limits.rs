@@ -50,6 +50,13 @@ impl Limits {
         self.return_to_choice();
     }
 
+    /// Follows a join to another cluster, which makes a list from a command the store's choice.
+    pub fn enter_cluster(&mut self) {
+        if self.named.is_some() && !self.is_configured {
+            self.chosen.clone_from(&self.named);
+        }
+    }
+
     pub fn return_to_choice(&mut self) {
         self.named = None;
         self.is_configured = false;

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use consilience::{Error, ErrorKind, ErrorReason, Observation, Space, Store};
 use consilience_sim::Random;
 
-use crate::support::files::copy_path;
 use crate::support::mount::Mount;
 use crate::support::seeds;
 
@@ -324,10 +323,20 @@ fn the_index_returns_to_disk_once_there_is_space() {
 #[ignore = "needs root"]
 fn a_format_that_cannot_be_raised_is_reported_as_a_full_disk() {
     let disk = Tmpfs::mount();
-    let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("migrations/v2/store");
-    copy_path(&sample, &disk.store());
     let store = Store::open(disk.store()).unwrap();
-    let space = store.space("a").unwrap();
+    store.space(SPACE).unwrap().cite("ferry", ["e"]).unwrap();
+    store.close();
+
+    // A copied sample would be upgraded when it is opened.
+    let path = disk.store().join("FORMAT");
+    let format = fs::read_to_string(&path).unwrap();
+    let (fields, _) = format.split_once("check ").unwrap();
+    let fields = fields.replace("format 5", "format 4");
+    let check = &blake3::hash(fields.as_bytes()).to_hex()[..8];
+    fs::write(&path, format!("{fields}check {check}\n").repeat(2)).unwrap();
+
+    let store = Store::open(disk.store()).unwrap();
+    let space = store.space(SPACE).unwrap();
     fill(&disk.filler(), 0);
 
     let observation = Observation::new("ferry").text("leaves at nine");
@@ -337,7 +346,7 @@ fn a_format_that_cannot_be_raised_is_reported_as_a_full_disk() {
 
     fs::remove_file(disk.filler()).unwrap();
     space.observe(observation).unwrap();
-    let format = fs::read_to_string(disk.store().join("FORMAT")).unwrap();
+    let format = fs::read_to_string(path).unwrap();
     assert!(format.contains("\nformat 5\n"));
 }
 

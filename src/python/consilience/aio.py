@@ -72,7 +72,6 @@ class Space:
     current_beliefs = _awaitable(_native.Space.current_beliefs)
     belief_threshold = _awaitable(_native.Space.belief_threshold)
     set_belief_threshold = _awaitable(_native.Space.set_belief_threshold)
-    beliefs = _awaitable(_native.Space.beliefs)
     cursor = _awaitable(_native.Space.cursor)
 
     async def __aiter__(self) -> AsyncIterator[_native.Pattern]:

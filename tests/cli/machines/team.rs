@@ -95,7 +95,7 @@ fn read_files(directory: &Path, text: &mut String) {
 fn share(machines: &[Machine]) -> String {
     for pair in machines.chunks(2) {
         let ticket = pair[0].consilience("invite");
-        pair[1].consilience(&format!("join {ticket}"));
+        pair[1].consilience(&format!("join {ticket} --yes"));
     }
 
     let ticket = machines[0].consilience("share team --as anna");

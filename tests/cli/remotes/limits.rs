@@ -177,12 +177,9 @@ fn kept_limits_cover_the_folder_and_the_shared_memories_of_a_server() {
 
     laptop.ok("--space diary cite private-canary chat");
     laptop.ok("--space team cite public-canary chat");
-    let server = limit(&laptop, "team");
-    until("the lifted limit is named", || {
-        let log = fs::read_to_string(laptop.store.with_extension("log")).unwrap();
-        log.contains("in \"shop\", these limits of the last server no longer apply")
-    });
-    server.kill();
+    limit(&laptop, "team").kill();
+    // The server has not lifted the limit of "shop".
+    laptop.says(0, "status", "is not replicated");
 
     let unsaved = folder(&world, "unsaved");
     let _server = serve(

@@ -56,10 +56,14 @@ fn commands_inherit_the_limits_of_the_last_server_that_ran() {
     assert!(has("meeting") && !has("diagnosis"));
 
     ok(store, &["placement", "add", "hobbies"]);
-    assert!(messages(&["status"]).contains("only the spaces work, hobbies;"));
+    assert!(messages(&["status"]).contains("only the spaces hobbies, work;"));
 
     drop(serve(store, &[]));
     ok(store, &["--space=default", "cite", "health", "recovery"]);
+    ok(store, &["sync"]);
+    assert!(!has("recovery"));
+
+    drop(serve(store, &["--lift-limits"]));
     ok(store, &["sync"]);
     assert!(has("recovery"));
 }

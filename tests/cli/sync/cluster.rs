@@ -671,12 +671,12 @@ fn a_join_for_one_space_uploads_only_that_space() {
     ok(&guest, &["admit"]);
     assert!(has_pattern(&host, "team", "guest") && !has_pattern(&host, "default", "guest"));
 
-    // The options of a running node take precedence over the saved choice.
+    // A join also replaces the list of a running node.
     let _served_guest = Served::start(&guest, &["--replicate", "default", "--replicate", "team"]);
     let message = messages(&guest, &join);
-    assert!(message.contains("--space has no effect"), "{message}");
-    // The count depends on whether the host's pattern has arrived.
-    assert!(message.contains("cluster: default ("), "{message}");
+    assert!(message.contains("cluster: team ("), "{message}");
+    let limits = json(&ok(&guest, &["status", "--json"]))["limits"].take();
+    assert_eq!(limits["spaces"], serde_json::json!(["team"]));
 }
 
 #[test]

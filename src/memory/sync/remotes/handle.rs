@@ -421,6 +421,8 @@ impl Remotes {
         for memory in self.memories()? {
             if memory.id == PERSONAL {
                 overdue.extend(Overdue::of_default_space(&memory, &self.store));
+            } else if let Some(limited) = Overdue::of_own_limits(&memory) {
+                overdue.push(limited);
             } else if self.is_limited() {
                 overdue.extend(Overdue::of_carried(&memory, &list));
             }

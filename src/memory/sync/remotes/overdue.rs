@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use std::{fmt, fs};
 
 use consilience::exchange::last_exchange;
-use consilience::{Membership, SpaceName, Store, check_released};
+use consilience::{Channel, Cluster, Membership, SpaceName, Store, check_released};
 
 use super::link::{Link, MemoryInfo};
 use super::list::List;
@@ -86,6 +86,21 @@ impl Overdue {
             days: 0,
             obstacle: None,
             reason: format!("the space \"{name}\" is {withheld} (see `consilience placement add`)"),
+        })
+    }
+
+    /// Reports a shared memory whose own limits keep its facts on this machine.
+    pub(super) fn of_own_limits(memory: &MemoryInfo) -> Option<Self> {
+        let saved = Cluster::saved_spaces_in(&memory.directory).ok()?;
+        let name = SpaceName::new("default").ok()?;
+        (!saved.allows(&name, Channel::Peers, None)).then(|| Self {
+            memory: memory.name.clone(),
+            remote: None,
+            days: 0,
+            obstacle: None,
+            reason: format!(
+                "the space \"{name}\" is not replicated (see `consilience placement add`)"
+            ),
         })
     }
 

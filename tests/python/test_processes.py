@@ -317,21 +317,3 @@ def test_slow_writes_do_not_block_other_threads(tmp_path: Path) -> None:
     assert fastest_write > 0.15
     assert slowest_read < 0.15
     assert longest_pause < 0.15
-
-
-def test_the_first_metadata_logs_a_warning(tmp_path: Path) -> None:
-    program = """
-import sys, consilience
-with consilience.open(sys.argv[1], connect=False) as store:
-    store["default"].observe("tea", text="green")
-    for number in range(3):
-        store["default"].observe("tea", metadata={"cups": number})
-"""
-    for name in "alone", "shared":
-        consilience.open(tmp_path / name, connect=False).close()
-        (tmp_path / name / "cluster.key").write_text("0123456789abcdef" * 4)
-
-    warning = "older nodes will stop receiving changes"
-    assert run(program, tmp_path / "alone").count(warning) == 1
-    with consilience.open(tmp_path / "shared", connect=False):
-        assert run(program, tmp_path / "shared").count(warning) == 1

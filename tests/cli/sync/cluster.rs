@@ -675,8 +675,8 @@ fn a_join_for_one_space_uploads_only_that_space() {
     let _served_guest = Served::start(&guest, &["--replicate", "default", "--replicate", "team"]);
     let message = messages(&guest, &join);
     assert!(message.contains("cluster: team ("), "{message}");
-    let limits = json(&ok(&guest, &["status", "--json"]))["limits"].take();
-    assert_eq!(limits["spaces"], serde_json::json!(["team"]));
+    let saved = consilience::Cluster::saved_spaces_in(&guest).unwrap();
+    assert_eq!(saved.list().unwrap(), ["team"]);
 }
 
 #[test]

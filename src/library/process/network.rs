@@ -58,6 +58,7 @@ macro_rules! network_calls {
             $($name($result),)*
         }
 
+        #[allow(dead_code, reason = "the holder makes some calls itself, and ignores their replies")]
         impl NetworkCall {$(
             pub fn $new($($($field: $type),*)?) -> NetworkRequest<$result> {
                 NetworkRequest(Self::$name $(($($field),*))?, PhantomData)

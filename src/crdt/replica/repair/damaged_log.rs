@@ -104,7 +104,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         patterns.filter(|(_, lost)| !lost.lacks_only_contents())
     }
 
-    /// Replaces the marks of [`Replica::patterns_with_lost_entries`] with the damage flag, and
+    /// Replaces the marks of `patterns_with_lost_entries` with the damage flag, and
     /// returns whether there were any. A marked pattern neither takes nor shares entries, so
     /// accepting its loss would delete them on all peers.
     pub fn flag_lost_entries(&mut self) -> Result<bool> {

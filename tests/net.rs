@@ -982,6 +982,7 @@ fn the_space_filter_is_reported_without_starting_the_network() {
         ErrorKind::NotConnected
     );
 
+    // Omitting the spaces lifts nothing.
     store.cluster().connect(config()).unwrap();
-    assert_eq!(store.cluster().space_filter(), Ok(None));
+    assert_eq!(store.cluster().space_filter().unwrap().unwrap(), ["team"]);
 }

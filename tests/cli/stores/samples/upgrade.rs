@@ -175,7 +175,7 @@ fn a_store_on_a_full_disk_opens_whole_and_is_upgraded_once_there_is_space() {
 }
 
 #[test]
-#[ignore = "slow, but part of .ci/run"]
+#[ignore = "slow"]
 fn a_kill_at_any_step_of_an_upgrade_is_harmless() {
     for (number, name) in all_samples().enumerate() {
         let expected = patterns(&unpack(name));

@@ -140,6 +140,7 @@ fn upgrade(runbook: &mut Runbook) {
     ok(&store, &["cite", "after", "episode"]);
     ok(&store, &["wait"]);
     runbook.run_all(4, &mut second);
+    ok(&store, &["join", "--accept-key", "--yes"]);
     ok(&store, &["get", "before"]);
     until("the peer has sent it back", || {
         ok(&store, &["ls"]).contains("after")

@@ -72,8 +72,8 @@ impl Name {
     }
 }
 
-/// The serialized header, which is the first line of a file. A stored header can lack `hashes` and
-/// the fields after it.
+/// The serialized header, which is the first line of a file. `hashes` and the fields after it can
+/// be missing from a stored header.
 #[derive(Serialize, Deserialize)]
 struct HeaderLine {
     #[serde(flatten)]

@@ -41,7 +41,8 @@ pub struct Config {
     /// multiaddress.
     pub peers: Vec<String>,
     /// A file with the cluster key, which the store adopts as its own, also for its remotes. A
-    /// missing file is created with the store's key, and each later key is written to it if possible.
+    /// missing file is created with the store's key, and each later key is written to it if
+    /// possible.
     ///
     /// Connecting fails until [`Cluster::accept_key`] is called if the store has replaced the file's
     /// key, or has peers or remotes under a key that did not come from a key file.

@@ -1,4 +1,4 @@
-//! What a store reports about itself.
+//! The status of a store and of its spaces.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

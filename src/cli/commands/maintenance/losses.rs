@@ -50,8 +50,8 @@ pub fn settle(store: &Store, damage: &Damage, accept_loss: bool, cli: &Cli) -> R
     Ok(())
 }
 
-/// Names the peers and remotes that may have some of what is lost. Nobody counts as heard if the
-/// losses cannot be read.
+/// Names the peers and remotes that may have some of what is lost. If the losses cannot be
+/// read, none of them counts as having answered.
 fn unheard_sources(store: &Store, cli: &Cli) -> Result<Vec<String>> {
     let directory = cli.store()?;
     let losses = store.maintenance().losses().ok();

@@ -96,7 +96,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.set_lost(DAMAGED_LOG, Some(lost), rows);
     }
 
-    /// The patterns that are marked as lacking entries.
+    /// The patterns that are marked as having lost entries.
     pub(in crate::replica) fn patterns_with_lost_entries(
         &self,
     ) -> impl Iterator<Item = (&Key, &Lost)> {

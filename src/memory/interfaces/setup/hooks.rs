@@ -12,8 +12,8 @@ use super::shell::Shell;
 use crate::platform::assistants::HOOKS_USE_POWERSHELL;
 
 const SUBCOMMAND: &str = "recall";
-/// Gemini CLI and VS Code add only JSON output to the context. An installed hook may lack these
-/// arguments.
+/// Gemini CLI and VS Code add only JSON output to the context. These arguments can be missing from
+/// an installed hook.
 const JSON_OUTPUT: [&str; 2] = ["--format", "json"];
 /// Ends each command, in POSIX shells and in PowerShell. Assistants block the prompt after some
 /// exit codes: Gemini CLI after any above 1, such as the 127 of a program that is gone, and the

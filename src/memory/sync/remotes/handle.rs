@@ -413,8 +413,8 @@ impl Remotes {
     }
 
     /// Returns the memories that have not synced for a day, although they have remotes or other
-    /// machines, those with an [obstacle](Overdue::obstacle), and those that a limit on spaces keeps
-    /// from syncing. Contacts neither.
+    /// machines, those with an [obstacle](Overdue::obstacle), and those that a limit on spaces
+    /// keeps from syncing. Contacts no remote and no peer.
     pub fn overdue(&self) -> Result<Vec<Overdue>> {
         let list = List::read_local(&self.personal_directory)?;
         let mut overdue = Vec::new();

@@ -3,8 +3,8 @@
 //! Gossipsub talks to every connected peer from the moment that it connects, and its blacklist does
 //! not keep it from publishing to one. So its handler for a connection stays idle until the peer's
 //! `identify` message has listed [`PROTOCOL`]. An idle handler neither reads nor writes. Gossipsub
-//! therefore sees no message of that peer, and no subscription for which it would send any. What
-//! either side has queued meanwhile is delivered once the handler starts.
+//! therefore sees no message of that peer, and no subscription for which it would send any. The
+//! messages that either side has queued until then are delivered once the handler starts.
 
 use std::task::{Context, Poll};
 

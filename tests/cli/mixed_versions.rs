@@ -5,6 +5,7 @@
 
 mod deletions;
 mod gossip;
+mod keys;
 mod limits;
 mod losses;
 mod placement;

@@ -120,14 +120,13 @@ fn bound(configuration: Configuration, operation: Operation) -> Growth {
         // An exchange lists the folder, to which other nodes write, and reports the versions of all
         // spaces. It opens no other space and no other file.
         (Configuration::Remote, _) if operation.writes() => Growth([12.0, 2000.0, 8.0]),
-        // Adding a space rewrites the files that hold the saved list.
-        (Configuration::Placed, Operation::Place) => Growth([4.0, 1000.0, 200.0]),
-        (Configuration::Placed, Operation::AddAgain) => Growth([80.0, 40_000.0, 200.0]),
         // Both ends of a stream remember what a dropped space had, so the streams start again, and
         // both nodes compare every space once.
-        (Configuration::Peer, Operation::AddAgain) => Growth([80.0, 40_000.0, 8.0]),
+        (Configuration::Peer | Configuration::Placed, Operation::AddAgain) => {
+            Growth([80.0, 40_000.0, 8.0])
+        }
         // Other nodes know the selection by a hash of all its names, and by up to 2,048 keys.
-        (Configuration::Placed, Operation::Drop) => Growth([0.9, 400.0, 8.0]),
+        (Configuration::Placed, Operation::Place | Operation::Drop) => Growth([0.9, 400.0, 8.0]),
         _ => NONE,
     }
 }

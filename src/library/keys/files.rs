@@ -75,6 +75,11 @@ fn is_marked(directory: &Path) -> bool {
     saved.is_private && saved.peers.iter().all(|peer| peer.last_contact.is_none())
 }
 
+/// Returns whether the content of [`CLUSTER_KEY`] is a shared key. Only such a key is JSON.
+pub fn is_shared_key(content: &[u8]) -> bool {
+    content.starts_with(b"{")
+}
+
 /// The part of [`PEERS`] that shows the membership.
 #[derive(Default, Deserialize)]
 #[serde(default)]

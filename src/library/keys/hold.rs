@@ -10,7 +10,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-use super::files::{CLUSTER_KEY, has_peers_or_remotes};
+use super::files::{CLUSTER_KEY, has_peers_or_remotes, is_shared_key};
 use crate::directory::{PrivateFile, is_copy};
 use crate::platform::sync_directory;
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
@@ -56,9 +56,8 @@ pub fn release(directory: &Path) -> io::Result<()> {
 
 /// The contacts and remotes of a shared store are listed elsewhere, in the personal one.
 fn may_sync(directory: &Path) -> bool {
-    // Only a shared key is JSON.
     let may_be_shared = match fs::read(directory.join(CLUSTER_KEY)) {
-        Ok(key) => key.starts_with(b"{"),
+        Ok(key) => is_shared_key(&key),
         Err(error) => error.kind() != io::ErrorKind::NotFound,
     };
     may_be_shared || has_peers_or_remotes(directory)

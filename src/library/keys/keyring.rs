@@ -25,7 +25,7 @@ pub use self::former::{FolderKey, FormerKey};
 use self::history::{History, Pending, fingerprint};
 pub use self::state::KeyFileUse;
 use self::state::{Origin, Refusal, State};
-use super::files::{CLUSTER_KEY, has_remotes};
+use super::files::{CLUSTER_KEY, has_remotes, is_shared_key};
 use super::hold::check_released;
 use super::key_family::{CONCURRENT_KEY, FamilyKey, STALE_KEY};
 use super::shared_key::{SharedKey, invalid, random_bytes};
@@ -107,7 +107,7 @@ impl Keyring {
 
     /// Returns the key of the store, if it is a shared one.
     pub fn shared_key(&self) -> Result<Option<SharedKey>> {
-        let Some(text) = self.stored.read()?.filter(|text| text.starts_with(b"{")) else {
+        let Some(text) = self.stored.read()?.filter(|text| is_shared_key(text)) else {
             return Ok(None);
         };
         serde_json::from_slice(&text).map_err(|error| {
@@ -217,10 +217,11 @@ impl Keyring {
             let State {
                 stored, history, ..
             } = self.state()?;
+            let is_first_key = history.used.is_empty() && history.overrides.is_empty();
             let key = match stored {
-                Some(key) if history.used.is_empty() || history.is_current(&key) => key.bytes,
-                None if history.used.is_empty() => random_bytes()?,
-                // Only the file had the key.
+                Some(key) if is_first_key || history.is_current(&key) => key.bytes,
+                None if is_first_key => random_bytes()?,
+                // Only a key file had the key.
                 _ => return self.read_key_file(),
             };
             self.key_file.read_or_create(encode(key))?;
@@ -491,6 +492,7 @@ impl Keyring {
             former: self.read_former()?,
             has_peers: self.has_peers,
             has_remotes: self.has_remotes,
+            is_in_two_clusters: false,
         };
         state.recover();
         if self.usage.is_some() {

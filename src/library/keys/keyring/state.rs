@@ -48,6 +48,9 @@ pub struct State {
     pub has_peers: bool,
     /// Whether a remote or a folder uses the stored key.
     pub has_remotes: bool,
+    /// Whether the store has entered one cluster with its own key, and has served another with the
+    /// key file. Only stored records allow that, and they do not say which came last.
+    pub is_in_two_clusters: bool,
 }
 
 impl State {
@@ -82,6 +85,12 @@ impl State {
             && (self.history.is_current(key) || self.former.find(key).is_some())
         {
             return;
+        }
+
+        if let (Some(stored), Some(key)) = (&self.stored, &self.in_file) {
+            self.is_in_two_clusters = stored.family != key.family
+                && self.history.is_current(stored)
+                && self.left_with().is_none();
         }
 
         let history = &mut self.history;
@@ -146,11 +155,10 @@ impl State {
         let Some(key) = &self.in_file else {
             return false;
         };
-        let is_known = self.is_accepted(key)
-            || self.history.is_current(key)
+        let is_known = self.history.is_current(key)
             || self.history.key_file.as_ref() == Some(&self.path)
             || matches!(&self.stored, Some(stored) if stored.family == key.family);
-        !is_known
+        (self.is_in_two_clusters || !is_known) && !self.is_accepted(key)
     }
 
     /// Returns the state after `new` has replaced the stored key, and `old`, the key of a running

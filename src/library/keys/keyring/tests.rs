@@ -275,18 +275,30 @@ fn a_node_keeps_the_key_of_its_override_and_refuses_the_replaced_ones() {
     for stored in [None, Some(key(1)), Some(key(2))] {
         for has_rotated_stray in [false, true] {
             let node = with_override(stored.as_ref());
-            if has_rotated_stray && stored == Some(key(2)) {
+            let has_own_cluster = has_rotated_stray && stored == Some(key(2));
+            if has_own_cluster {
                 node.own().replace(&key(2), &rotated(&key(2))).unwrap();
             }
             node.put("outside", &key(3));
             assert!(node.keyring().require_key_file().is_err());
 
             node.put("outside", &key(1));
-            assert_eq!(node.keyring().enters_other_cluster(), Ok(false));
+            assert_eq!(node.keyring().enters_other_cluster(), Ok(has_own_cluster));
             node.keyring().require_key_file().unwrap();
             assert!(node.starts_with(&key(1)) && node.has_stored(&key(1)));
             assert!(node.refuses(&key(3)));
         }
+    }
+}
+
+#[test]
+fn a_mistyped_key_file_does_not_replace_the_key_of_an_override() {
+    for stored in [None, Some(key(2))] {
+        let node = with_override(stored.as_ref());
+        let mut keyring = node.own();
+        keyring.set_key_file(node.0.path().join("mistyped"), ReadWrite, false);
+        assert!(keyring.require_key_file().is_err() && keyring.start().is_err());
+        assert!(node.starts_with(&key(1)));
     }
 }
 

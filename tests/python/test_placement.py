@@ -105,6 +105,18 @@ def test_connect_limits_a_store_that_open_has_connected(tmp_path: Path, is_runni
         assert b.spaces() == ["team"]
 
 
+def test_the_spaces_of_connect_limit_later_programs(tmp_path: Path) -> None:
+    with consilience.open(tmp_path / "a", connect=False) as a:
+        for name in ["team", "diary"]:
+            a[name].observe("note", text=name)
+        a.connect(listen=LOCAL, mdns=False, spaces=["team"])
+
+    with consilience.open(tmp_path / "a") as a, consilience.open(tmp_path / "b") as b:
+        b.join(a.invite())
+        b.wait_in_sync()
+        assert b.spaces() == ["team"]
+
+
 def test_an_erasure_names_the_remote_that_it_does_not_reach(
     tmp_path: Path, old: consilience.Store, caplog: pytest.LogCaptureFixture
 ) -> None:

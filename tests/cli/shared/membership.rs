@@ -586,13 +586,23 @@ fn status_shows_the_age_of_a_relayed_state() {
 fn a_paused_memory_is_not_shown_as_syncing() {
     let folder = tempfile::tempdir().unwrap();
     let anna = folder.path().join("anna");
-    let _served = Served::start(&anna, &[]);
+    let served = Served::start(&anna, &[]);
     ok(&anna, &["share", "team"]);
     ok(
         &anna,
         &["--memory", "team", "placement", "pause", "default"],
     );
     assert_eq!(memories(&anna)[0]["state"], "paused");
+
+    served.kill();
+    let log = folder.path().join("log");
+    let mut serve = consilience(&anna);
+    let errors = fs::File::create(&log).unwrap();
+    let _served = Served::run(serve.args(crate::SERVE), errors.into());
+    until("the server names the memory", || {
+        let said = fs::read_to_string(&log).unwrap();
+        said.contains("\"team\" does not sync, because its space is paused")
+    });
 }
 
 #[test]

@@ -10,6 +10,7 @@ use consilience::{Config, ConnectionSettings, ErrorReason, Host, Store};
 use tempfile::TempDir;
 
 use super::clones::{copy_folder, release};
+use crate::monitoring::{ANY_PORT, get};
 use crate::{Served, json, ok, run, until};
 
 const LOOPBACK: &str = "/ip4/127.0.0.1/tcp/0";
@@ -220,6 +221,14 @@ fn a_copy_holds_its_remotes_and_each_shared_memory() {
     );
     copy_folder(&original, &copy);
     assert_refuses(&copy, &["sync"]);
+    assert!(ok(&copy, &["remote"]).contains("failing"));
+
+    let served = Served::start(&copy, &ANY_PORT);
+    until("the health check names the shared memory", || {
+        let (status, text) = get(&served, "/health");
+        status == 503 && text.contains("A shared memory is offline") && text.contains("team")
+    });
+    served.kill();
 
     // A memory that was listed, but had not been opened when the copy was made.
     fs::read_dir(copy.join("shared"))

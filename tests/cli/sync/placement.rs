@@ -148,7 +148,6 @@ fn placement_needs_a_running_node() {
     for arguments in [
         &["placement"][..],
         &["placement", "add", "red"],
-        &["placement", "pause", "red"],
         &["placement", "drop", "red", "--yes"],
     ] {
         let message = fails(&store, 13, arguments);
@@ -158,6 +157,25 @@ fn placement_needs_a_running_node() {
     let status = parse(&ok(&store, &["status", "--json"]));
     assert_eq!(status["spaces"][0].get("replicas"), Some(&Value::Null));
     assert!(!ok(&store, &["status"]).contains("REPLICAS"));
+}
+
+#[test]
+fn a_space_can_be_paused_and_resumed_before_a_node_runs() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = directory.path().join("store");
+    ok(&store, &["--space", "red", "cite", "tea", "episode"]);
+    let paused = || {
+        consilience::Cluster::saved_spaces_in(&store)
+            .unwrap()
+            .paused
+    };
+
+    fails(&store, 1, &["placement", "pause", "red", "typo"]);
+    assert!(paused().is_empty());
+    ok(&store, &["placement", "pause", "red"]);
+    assert_eq!(paused().len(), 1);
+    ok(&store, &["placement", "add", "red"]);
+    assert!(paused().is_empty());
 }
 
 #[test]

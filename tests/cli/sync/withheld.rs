@@ -56,6 +56,7 @@ enum Step {
     Invite(List),
     Join(List),
     LeaveAndJoin,
+    SetupOneSpace,
     Connect(List),
     ConnectWhenNeeded(List),
     Configure(List),
@@ -81,6 +82,7 @@ impl Step {
             Self::ServeNoSpaces,
             Self::LiftLimits,
             Self::LeaveAndJoin,
+            Self::SetupOneSpace,
             Self::OpenWithSync,
             Self::OpenOneSpace,
             Self::Erase,
@@ -260,6 +262,7 @@ impl World {
                 let list = self.random.choice([List::Named, List::Omitted]);
                 self.enter_cluster(list.unwrap());
             }
+            Step::SetupOneSpace => self.setup(),
             Step::Connect(list) | Step::ConnectWhenNeeded(list) => {
                 let spaces = self.spaces(list);
                 let config = config(spaces.as_ref());
@@ -352,6 +355,20 @@ impl World {
         }
     }
 
+    /// Configures an assistant for one space, and joins with that space.
+    fn setup(&mut self) {
+        let space = self.space();
+        let home = self.directory.path().join(format!("home-{}", self.step));
+        std::fs::create_dir_all(home.join(".cursor")).unwrap();
+
+        let mut setup = consilience(&self.laptop);
+        setup.args(["--space", space, "setup", "--yes", "--join", &self.ticket]);
+        setup.env_clear().env("HOME", home);
+        let output = setup.arg("--store").arg(&self.laptop).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        self.limits.choose([space].into());
+    }
+
     /// Joins with a store that is in no cluster, and saves the remote.
     fn enter_cluster(&mut self, list: List) {
         self.limits.enter_cluster();
@@ -402,7 +419,7 @@ impl World {
         let space = self.space();
         match way {
             Through::Command => {
-                let _served = self.serve(&[]);
+                let _served = self.random.bool().then(|| self.serve(&[]));
                 self.run(&["placement", "pause", space]);
             }
             Through::Library => {

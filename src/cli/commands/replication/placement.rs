@@ -1,8 +1,8 @@
 //! `consilience placement`: lists and changes the spaces that the running node replicates.
 //!
-//! A command checks all of its spaces before it changes the first one. It never starts a node
-//! itself, because it cannot know which spaces the operator passes to `serve`. `add` makes two
-//! exceptions: a store whose spaces `join` has saved, and a shared memory without its space.
+//! A command checks all of its spaces before it changes the first one. Without a running node,
+//! `pause` changes the saved settings, and `add` starts a node for a store that withholds spaces, or
+//! for a shared memory without its space.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,8 +40,8 @@ pub enum Action {
     },
     /// Stop replicating spaces, and keep their patterns
     ///
-    /// A paused space stays readable and writable, and `exchange` still syncs it.
-    /// `placement add` resumes it.
+    /// A paused space stays readable and writable, but leaves this machine only if you name it to
+    /// `sync` or `exchange`. `placement add` resumes it.
     Pause {
         /// The spaces to pause
         #[arg(required = true, value_name = "SPACE")]
@@ -71,7 +71,7 @@ pub enum Action {
 
 pub fn placement(action: Option<Action>, cli: &Cli) -> Result<()> {
     let store = open(cli)?;
-    let is_limited = |saved: &SavedSpaces| saved.list().is_some();
+    let is_limited = |saved: &SavedSpaces| saved.list().is_some() || !saved.paused.is_empty();
     let is_memory_dropped =
         cli.shared_memory().is_some() && is_dropped(&store, SharedMemory::SPACE);
     if matches!(action, Some(Action::Add { .. }))
@@ -84,7 +84,7 @@ pub fn placement(action: Option<Action>, cli: &Cli) -> Result<()> {
         })?;
     }
 
-    // A forced drop, and undoing it, need no node.
+    // A pause, a forced drop, and undoing that drop need no node.
     let is_offline = store
         .cluster()
         .peer_id()
@@ -101,6 +101,16 @@ pub fn placement(action: Option<Action>, cli: &Cli) -> Result<()> {
         {
             for space in spaces {
                 store.cluster().add_space(space)?;
+            }
+            return print_states(spaces, PlacementState::NotReplicated, cli);
+        }
+        Some(Action::Pause { spaces }) if is_offline => {
+            let names = replicated_names(spaces)?;
+            for space in &names {
+                store.existing_space(space)?;
+            }
+            for space in &names {
+                store.cluster().pause_space(space.as_str())?;
             }
             return print_states(spaces, PlacementState::NotReplicated, cli);
         }

@@ -23,8 +23,6 @@ pub struct UnsavedFolder {
     /// Whether to sync nothing while another process has the store open. Its shared memories
     /// always wait for that in the background.
     pub needs_ownership: bool,
-    /// Has no effect: every folder follows the limits of the store.
-    pub follows_limits: bool,
     pub(crate) is_only_for_shared: bool,
 }
 

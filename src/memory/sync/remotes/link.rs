@@ -22,6 +22,7 @@ use super::git::{
 };
 use super::list::{DIRECTORY, List, Remote};
 use super::location::Place;
+use super::overdue::Overdue;
 use super::stale::{Requests, StaleCopy, is_ahead, stale_copies, withheld_spaces};
 use super::state::{LinkState, Obstacle, Occasion, Pace};
 use crate::error::{Error, ErrorKind, Result, require};
@@ -257,7 +258,10 @@ impl Link {
 
     /// Compares `store`, which holds the memory, with what the remote had after the last sync.
     pub(super) fn status(self, store: Option<&Store>) -> LinkStatus {
-        let state = self.state();
+        let mut state = self.state();
+        if let Some(held) = Overdue::of_copy(&self.memory) {
+            state.last_error = Some(held.reason);
+        }
         let count = |store| -> Result<_> {
             let mut exchanger = Exchanger::new(store, &self.directory(), None, None)?;
             let policy = Session::default().policy(store)?;

@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use consilience::{Claim, Config, Ticket};
+use consilience::{Claim, Config, SpaceName, Ticket};
 
 use super::claims::{Role, inherit_limits, reporting_limits, shared_claim, with_any_port};
 use super::dialer::Dialer;
@@ -297,6 +297,14 @@ impl Node {
             })?;
         } else {
             store.cluster().connect(options.config())?;
+        }
+        if let Ok(space) = SpaceName::new(SharedMemory::SPACE)
+            && let Some(withheld) = store.cluster().space_policy()?.withholds(&space)
+        {
+            let name = self.memory.name();
+            report(&format!(
+                "the shared memory \"{name}\" does not sync, because its space is {withheld}"
+            ));
         }
         let report = report.clone();
         let report = move |message: &str| report(message);

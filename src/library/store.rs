@@ -31,9 +31,13 @@ mod watch;
 pub use self::beliefs::Overlaps;
 pub(crate) use self::changed_spaces::ChangedSpaces;
 pub use self::cluster::Cluster;
+#[cfg(feature = "net")]
+pub use self::cluster::lists_file::ListsFile;
 pub use self::cluster::names::NodeNames;
 pub use self::cluster::peer_id::PeerId;
 pub use self::cluster::policy::SpacePolicy;
+#[cfg(feature = "net")]
+pub use self::cluster::policy_files::{Policy, WithPolicy};
 pub use self::cluster::ticket::Ticket;
 pub(crate) use self::handle::Mode;
 pub use self::handle::Store;

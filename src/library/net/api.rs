@@ -133,6 +133,7 @@ impl Start {
             ),
             mdns: config.mdns,
             spaces: config.spaces.as_deref().map(names).transpose()?,
+            unsaved_lists: None,
             no_gossip: config.no_gossip,
             zone,
             is_offline: false,
@@ -295,13 +296,13 @@ impl Cluster<'_> {
         if named.is_some() || start == Start::FromSettings {
             local()?.check_writable()?;
             match files.change_lists(change_list) {
-                // A server must also start on a full disk. It saves the list at its next start.
+                // A server must also start on a full disk. It saves the list when it can.
                 Err(error)
                     if error.reason() == Some(ErrorReason::DiskFull)
                         && settings.limits.is_some() =>
                 {
                     tracing::warn!(%error, "cannot save this node's spaces for other programs");
-                    settings.spaces.clone_from(&named);
+                    change_list(settings.unsaved_lists.insert(files.read_spaces()?.lists()));
                 }
                 result => previous_lists = Some(result?),
             }
@@ -319,7 +320,7 @@ impl Cluster<'_> {
             matches!(start, Start::Now | Start::AsServer { .. }) || start.is_from_settings();
         if is_server
             && matches!(files.read_spaces(), Ok(saved) if saved.list().is_none())
-            && settings.spaces.is_none()
+            && named.is_none()
         {
             self.record_name(&config.name);
         }

@@ -157,6 +157,9 @@ impl Driver {
         let key = ClusterKey(files.keyring.start()?.bytes);
         let mut saved = files.saved()?;
         files.copy_policy();
+        if let Some(lists) = &settings.unsaved_lists {
+            saved.spaces.set_lists(lists.clone());
+        }
         saved.spaces.limits = settings.limits_after(&saved.spaces.limits);
         let settings = &with_limits(settings, &saved.spaces.limits)?;
         let spaces = saved.spaces.clone();

@@ -1,9 +1,5 @@
 //! The network's files in the store directory: the node's identity, saved peers, and the spaces
 //! that were chosen, added or paused. A damaged file is reported and left in place.
-//!
-//! The default [`Policy`] shares everything, so a file that is missing or outdated must not decide
-//! it. Both JSON files hold a numbered copy, and the newer copy restores the other file. The
-//! content of a file without a copy counts as it is.
 
 use std::io;
 use std::path::PathBuf;
@@ -16,24 +12,8 @@ use crate::directory::PrivateFile;
 use crate::keys::{KeyFileUse, Keyring, Membership, NETWORK_KEY, PEERS, record_exchange};
 use crate::process::Admission;
 use crate::spaces::{SPACES_FILE, SavedSpaces, SpaceLists};
+use crate::store::{ListsFile, Policy, WithPolicy};
 use crate::writer::{Error, Result};
-
-/// The spaces that the node shares, and the peers that may have them.
-#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
-struct Policy {
-    /// The number of changes so far.
-    revision: u64,
-    admission: Admission,
-    spaces: SavedSpaces,
-}
-
-/// The content of [`PEERS`] or [`SPACES_FILE`].
-#[derive(Serialize, Deserialize)]
-struct WithPolicy<T> {
-    #[serde(flatten)]
-    content: T,
-    policy: Option<Policy>,
-}
 
 /// The content of [`PEERS`], apart from the policy.
 #[derive(Default, Serialize, Deserialize)]
@@ -45,18 +25,8 @@ struct Marked<T> {
     is_private: bool,
 }
 
-/// A missing file has the oldest policy.
-impl<T: Default> Default for WithPolicy<T> {
-    fn default() -> Self {
-        Self {
-            content: T::default(),
-            policy: Some(Policy::default()),
-        }
-    }
-}
-
-/// Both JSON files, as they were last read or written. They list every placed space, so an
-/// operation parses them only once.
+/// The files of the peers and of the spaces, as they were last read or written. They name every
+/// added space, so an operation parses them only once. The lists are in a [`ListsFile`].
 struct Contents {
     peers: Result<WithPolicy<Marked<Saved>>>,
     spaces: Result<WithPolicy<SavedSpaces>>,
@@ -83,33 +53,12 @@ impl Contents {
 
     fn spaces(&self) -> Result<SavedSpaces> {
         let file = self.spaces.as_ref().map_err(Error::clone)?;
-        let mut spaces = file.content.clone();
-        match (&file.policy, policy_in(&self.peers)) {
-            (Some(own), Some(other)) if other.revision > own.revision => {
-                spaces.clone_from(&other.spaces);
-            }
-            // Resuming a space rewrites both files, so the pauses in the other copy still hold.
-            (None, Some(other)) => spaces.paused.extend(other.spaces.paused.iter().cloned()),
-            _ => {}
-        }
-        Ok(spaces.upgraded())
+        Ok(file.spaces(policy_in(&self.peers)))
     }
 
     /// Returns the policy with these values, under a new revision if they have changed.
     fn policy(&self, admission: Admission, spaces: SavedSpaces) -> Policy {
-        let copies = [policy_in(&self.peers), policy_in(&self.spaces)];
-        let newest = copies
-            .into_iter()
-            .flatten()
-            .max_by_key(|copy| copy.revision);
-        let default = Policy::default();
-        let newest = newest.unwrap_or(&default);
-        let has_changed = newest.admission != admission || newest.spaces != spaces;
-        Policy {
-            revision: newest.revision.saturating_add(has_changed.into()),
-            admission,
-            spaces,
-        }
+        Policy::newest([policy_in(&self.peers), policy_in(&self.spaces)]).with(admission, spaces)
     }
 }
 
@@ -121,6 +70,7 @@ pub struct Files {
     identity: PrivateFile,
     peers: PrivateFile,
     spaces: PrivateFile,
+    lists: ListsFile,
 }
 
 impl Files {
@@ -132,6 +82,7 @@ impl Files {
             identity: file(NETWORK_KEY),
             peers: file(PEERS),
             spaces: file(SPACES_FILE),
+            lists: ListsFile::of(directory),
             keyring,
         }
     }
@@ -169,7 +120,9 @@ impl Files {
 
     /// Reads the saved state, or returns the default if there is none.
     pub fn saved(&self) -> Result<Saved> {
-        self.contents().saved()
+        let mut saved = self.contents().saved()?;
+        saved.spaces = self.lists.attach(saved.spaces)?;
+        Ok(saved)
     }
 
     fn read_peers(&self) -> Result<Saved> {
@@ -177,13 +130,13 @@ impl Files {
     }
 
     pub fn read_spaces(&self) -> Result<SavedSpaces> {
-        self.contents().spaces()
+        self.lists.attach(self.contents().spaces()?)
     }
 
     fn contents(&self) -> Contents {
         Contents {
             peers: self.peers_file(),
-            spaces: self.spaces_file(),
+            spaces: WithPolicy::read(&self.spaces),
         }
     }
 
@@ -194,20 +147,16 @@ impl Files {
         )
     }
 
-    fn spaces_file(&self) -> Result<WithPolicy<SavedSpaces>> {
-        self.spaces.read_json(
-            "delete it; unless peers.json has a copy, all spaces are then replicated until you \
-             add or pause spaces again",
-        )
-    }
-
-    /// Returns each file that would keep the network from starting, and why. Creates none of them.
+    /// Returns each file that would keep the node from starting or from syncing its spaces, and
+    /// why. Creates none of them.
     pub fn damaged(&self) -> Vec<(PathBuf, Error)> {
         let results = [
             self.identity
                 .check(|key| self.parse_identity(key).map(drop)),
             self.peers.check(|_| self.read_peers().map(drop)),
-            self.spaces.check(|_| self.read_spaces().map(drop)),
+            self.spaces.check(|_| self.contents().spaces().map(drop)),
+            self.lists
+                .check(&self.contents().spaces().unwrap_or_default()),
         ];
         let damaged = results.into_iter().flatten();
         damaged.chain(self.keyring.damaged()).collect()
@@ -218,7 +167,10 @@ impl Files {
         self.keyring.flush()?;
         self.identity.flush()?;
         let mut contents = self.contents();
-        let spaces = contents.spaces().unwrap_or_else(|_| saved.spaces.clone());
+        let spaces = match contents.spaces() {
+            Ok(spaces) => spaces,
+            Err(_) => self.lists.detach(&saved.spaces, None)?,
+        };
         let policy = contents.policy(saved.admission, spaces);
         self.write_peers(saved, policy, &mut contents)?;
 
@@ -296,7 +248,10 @@ impl Files {
     }
 
     fn replace_spaces(&self, spaces: &SavedSpaces, contents: &mut Contents) -> Result<()> {
-        if contents.spaces().ok().as_ref() != Some(spaces) {
+        let old = contents.spaces().ok();
+        let revision = old.as_ref().and_then(|old| old.lists_revision);
+        let spaces = &self.lists.detach(spaces, revision)?;
+        if old.as_ref() != Some(spaces) {
             let admission = match (contents.peers(), policy_in(&contents.spaces)) {
                 (Ok(saved), _) => saved.admission,
                 (Err(_), Some(copy)) => copy.admission,
@@ -357,7 +312,7 @@ mod tests {
     use std::fs;
     use std::time::SystemTime;
 
-    use consilience_crdt::model::ReplicaId;
+    use consilience_crdt::model::{ReplicaId, SpaceName};
     use libp2p::PeerId;
 
     use super::*;
@@ -407,6 +362,36 @@ mod tests {
         };
         files.save(&saved).unwrap();
         assert_eq!(files.saved().unwrap(), saved);
+    }
+
+    #[test]
+    fn lists_that_are_lost_or_outdated_select_nothing_and_are_reported() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("lists.json");
+        let files = || Files::new(Keyring::of(Some(directory.path())));
+        let choose = |name: Option<&str>| {
+            let chosen = name.map(|name| vec![SpaceName::new(name).unwrap()]);
+            let previous = files().change_lists(|lists| lists.chosen.clone_from(&chosen));
+            assert_eq!(files().read_spaces().unwrap().chosen, chosen);
+            assert!(previous.is_ok() && files().damaged().is_empty());
+        };
+        choose(Some("diary"));
+        let outdated = fs::read(&path).unwrap();
+
+        for content in [None, Some(&b"{"[..]), Some(&outdated)] {
+            choose(Some("work"));
+            match content {
+                Some(content) => fs::write(&path, content).unwrap(),
+                None => fs::remove_file(&path).unwrap(),
+            }
+            files().save(&files().saved().unwrap()).unwrap();
+            assert_eq!(files().read_spaces().unwrap().list(), Some(&[][..]));
+            assert_eq!(files().damaged()[0].0, path);
+        }
+
+        choose(None);
+        fs::write(&path, outdated).unwrap();
+        assert_eq!(files().read_spaces().unwrap().list(), None);
     }
 
     #[test]

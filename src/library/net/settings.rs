@@ -9,7 +9,7 @@ use libp2p::multiaddr::Protocol;
 use super::error::invalid;
 use super::proto::links::address::{is_dialable, tcp};
 use super::resolver::Host;
-use crate::spaces::ServerLimits;
+use crate::spaces::{ServerLimits, SpaceLists};
 use crate::writer::Result;
 
 /// See the fields of [`Config`](crate::Config).
@@ -28,6 +28,8 @@ pub struct Settings {
     pub mdns: bool,
     /// Replaces the saved list for this node alone.
     pub spaces: Option<Vec<SpaceName>>,
+    /// The lists that a full disk has kept from being saved. The node saves them when it can.
+    pub unsaved_lists: Option<SpaceLists>,
     pub no_gossip: bool,
     /// Replaces the saved zone.
     pub zone: Option<String>,

@@ -26,11 +26,6 @@ impl Cluster<'_> {
         self.change_lists(choose).map(drop)
     }
 
-    /// Returns `true`: every process that can share a store supports [`Cluster::choose_spaces`].
-    pub fn can_choose_spaces(&self) -> Result<bool> {
-        Ok(true)
-    }
-
     /// Changes the saved lists, and returns the previous ones.
     #[doc(hidden)]
     pub fn change_lists(&self, change: impl FnOnce(&mut SpaceLists)) -> Result<SpaceLists> {
@@ -46,16 +41,10 @@ impl Cluster<'_> {
         }
     }
 
-    /// Pauses a space of a store whose node is not running, or else returns that node's `error`.
-    pub(crate) fn pause_offline(&self, space: SpaceName, error: crate::Error) -> Result<()> {
-        if error.kind() != ErrorKind::NotConnected || space.is_local() {
-            return Err(error);
-        }
-        self.store.existing_space(&space)?;
-
+    /// Changes the added and paused spaces of a store whose node is not running.
+    pub(crate) fn change_spaces(&self, change: impl FnOnce(&mut SavedSpaces)) -> Result<()> {
         let mut saved = self.saved_spaces()?;
-        saved.added.remove(&space);
-        saved.paused.insert(space);
+        change(&mut saved);
         self.files().save_spaces(&saved)
     }
 

@@ -56,7 +56,6 @@ pub struct Local {
     /// Starts the network when another process needs it.
     prepared_network: Mutex<Option<Arc<dyn PreparedNetwork>>>,
     /// The saved spaces of an in-memory store, which can be set before it is connected.
-    #[cfg(feature = "net")]
     pub spaces_in_memory: crate::directory::PrivateFile,
     /// Held while the key of a shared store is being changed.
     key_update: Mutex<()>,
@@ -139,7 +138,6 @@ impl Local {
         Ok(Self {
             network: RwLock::default(),
             prepared_network: Mutex::default(),
-            #[cfg(feature = "net")]
             spaces_in_memory: crate::directory::PrivateFile::new(None),
             key_update: Mutex::default(),
             named_replica: OnceLock::new(),

@@ -3,9 +3,11 @@
 //! Each method sends a `NetworkCall` to the process that has the store open, where the `net` module
 //! handles it. The methods that start the network are in `net/api.rs`.
 
+pub mod lists_file;
 pub mod names;
 pub mod peer_id;
 pub mod policy;
+pub mod policy_files;
 pub mod ticket;
 
 use std::collections::BTreeMap;
@@ -146,10 +148,16 @@ impl Cluster<'_> {
     /// connected.
     pub fn pause_space(&self, space: &str) -> Result<()> {
         let space = SpaceName::new(space)?;
-        let paused = self.store.network(&NetworkCall::pause_space(space.clone()));
-        #[cfg(feature = "net")]
-        let paused = paused.or_else(|error| self.pause_offline(space, error));
-        paused
+        match self.store.network(&NetworkCall::pause_space(space.clone())) {
+            Err(error) if error.kind() == ErrorKind::NotConnected && !space.is_local() => {
+                self.store.existing_space(&space)?;
+                self.change_spaces(|saved| {
+                    saved.added.remove(&space);
+                    saved.paused.insert(space);
+                })
+            }
+            result => result,
+        }
     }
 
     /// Deletes this node's replica of a space, once another node has all of its data. Nothing is

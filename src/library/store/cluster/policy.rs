@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use consilience_crdt::model::SpaceName;
 
-use crate::spaces::{Channel, SavedSpaces, SortedSpaces, SpaceLists, Withheld};
+use crate::spaces::{Channel, SortedSpaces, SpaceLists, Withheld};
 use crate::store::handle::Store;
 use crate::writer::{ErrorReason, Result};
 
@@ -40,7 +40,7 @@ impl SpacePolicy {
     pub(crate) fn of(store: &Store) -> Result<Self> {
         Ok(Self {
             store: store.clone(),
-            saved: SortedSpaces::new(saved_spaces(store)?),
+            saved: SortedSpaces::new(store.cluster().saved_spaces()?),
             requested: None,
             only: None,
             filter: None,
@@ -51,7 +51,7 @@ impl SpacePolicy {
     /// whether any answer may have changed.
     #[cfg(feature = "exchange")]
     pub(crate) fn reload(&mut self) -> Result<bool> {
-        let saved = SortedSpaces::new(saved_spaces(&self.store)?);
+        let saved = SortedSpaces::new(self.store.cluster().saved_spaces()?);
         // A filter can change its answers at any time.
         Ok(std::mem::replace(&mut self.saved, saved) != self.saved || self.filter.is_some())
     }
@@ -125,19 +125,4 @@ impl SpacePolicy {
         self.saved = SortedSpaces::new(saved);
         self
     }
-}
-
-#[cfg(feature = "net")]
-fn saved_spaces(store: &Store) -> Result<SavedSpaces> {
-    store.cluster().saved_spaces()
-}
-
-/// A build without the network saves no limits, but obeys those of the other programs.
-#[cfg(not(feature = "net"))]
-fn saved_spaces(store: &Store) -> Result<SavedSpaces> {
-    let directory = store.access().folder();
-    let path = directory.map(|directory| directory.join(crate::spaces::SPACES_FILE));
-    let file = crate::directory::PrivateFile::new(path);
-    file.read_json("run `consilience verify`")
-        .map(SavedSpaces::upgraded)
 }

@@ -83,6 +83,17 @@ impl Machine {
         String::from_utf8(output.stdout).unwrap()
     }
 
+    /// Runs a command in a terminal, and types `answers` at its prompts.
+    fn type_into(&self, line: &str, answers: &str) {
+        let mut script = self.command("script --quiet --return --command");
+        script.args([line, "/dev/null"]).stdin(Stdio::piped());
+        let mut process = script.stdout(Stdio::piped()).spawn().unwrap();
+        let mut keyboard = process.stdin.take().unwrap();
+        std::io::Write::write_all(&mut keyboard, answers.as_bytes()).unwrap();
+        let output = process.wait_with_output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+    }
+
     /// Runs a command that must fail with a message containing the given text, and prints it.
     fn fails(&self, line: &str, problem: &str) {
         let (output, errors) = self.output(line);
@@ -257,9 +268,10 @@ fn follow_the_guide(machines: &mut [Machine]) {
             "consilience --store memories cite from-{number} episode"
         ));
         for line in lines {
-            let line = line.replace("TICKET", ticket.trim());
             if line.ends_with(" serve") {
                 machine.serve(&line);
+            } else if line.ends_with(" join") {
+                machine.type_into(&line, &format!("{}\ny\n", ticket.trim()));
             } else {
                 ticket = machine.run(&line);
             }

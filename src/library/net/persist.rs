@@ -147,18 +147,17 @@ impl Files {
         )
     }
 
-    /// Returns each file that would keep the node from starting or from syncing its spaces, and
-    /// why. Creates none of them.
+    /// Returns each file that is damaged, and why. Creates none of them.
     pub fn damaged(&self) -> Vec<(PathBuf, Error)> {
         let results = [
             self.identity
                 .check(|key| self.parse_identity(key).map(drop)),
             self.peers.check(|_| self.read_peers().map(drop)),
-            self.spaces.check(|_| self.contents().spaces().map(drop)),
-            self.lists
-                .check(&self.contents().spaces().unwrap_or_default()),
+            self.spaces.check(|_| self.read_spaces().map(drop)),
         ];
+        let stored = self.contents().spaces().unwrap_or_default();
         let damaged = results.into_iter().flatten();
+        let damaged = damaged.chain(self.lists.damaged(&stored));
         damaged.chain(self.keyring.damaged()).collect()
     }
 
@@ -249,8 +248,8 @@ impl Files {
 
     fn replace_spaces(&self, spaces: &SavedSpaces, contents: &mut Contents) -> Result<()> {
         let old = contents.spaces().ok();
-        let revision = old.as_ref().and_then(|old| old.lists_revision);
-        let spaces = &self.lists.detach(spaces, revision)?;
+        let current = old.as_ref().and_then(|old| old.lists_digest.as_deref());
+        let spaces = &self.lists.detach(spaces, current)?;
         if old.as_ref() != Some(spaces) {
             let admission = match (contents.peers(), policy_in(&contents.spaces)) {
                 (Ok(saved), _) => saved.admission,
@@ -365,33 +364,51 @@ mod tests {
     }
 
     #[test]
-    fn lists_that_are_lost_or_outdated_select_nothing_and_are_reported() {
+    fn lists_survive_the_loss_of_one_copy_and_are_never_guessed() {
         let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("lists.json");
-        let files = || Files::new(Keyring::of(Some(directory.path())));
-        let choose = |name: Option<&str>| {
-            let chosen = name.map(|name| vec![SpaceName::new(name).unwrap()]);
-            let previous = files().change_lists(|lists| lists.chosen.clone_from(&chosen));
-            assert_eq!(files().read_spaces().unwrap().chosen, chosen);
-            assert!(previous.is_ok() && files().damaged().is_empty());
-        };
-        choose(Some("diary"));
-        let outdated = fs::read(&path).unwrap();
+        let paths = ["lists.json", "lists-copy.json"].map(|name| directory.path().join(name));
+        let files = Files::new(Keyring::of(Some(directory.path())));
+        let list = |name| Some(vec![SpaceName::new(name).unwrap()]);
+        let choose = |name| files.change_lists(|lists| lists.chosen = list(name));
+        choose("diary").unwrap();
+        let outdated = fs::read(&paths[0]).unwrap();
+        choose("work").unwrap();
 
-        for content in [None, Some(&b"{"[..]), Some(&outdated)] {
-            choose(Some("work"));
-            match content {
-                Some(content) => fs::write(&path, content).unwrap(),
-                None => fs::remove_file(&path).unwrap(),
+        for path in &paths {
+            for content in [&b"{"[..], &outdated] {
+                fs::write(path, content).unwrap();
+                assert_eq!(files.read_spaces().unwrap().chosen, list("work"));
+                assert_eq!(files.damaged()[0].0, *path);
+
+                fs::remove_file(path).unwrap();
+                files.save(&files.saved().unwrap()).unwrap();
+                assert!(path.exists() && files.damaged().is_empty());
             }
-            files().save(&files().saved().unwrap()).unwrap();
-            assert_eq!(files().read_spaces().unwrap().list(), Some(&[][..]));
-            assert_eq!(files().damaged()[0].0, path);
         }
 
-        choose(None);
-        fs::write(&path, outdated).unwrap();
-        assert_eq!(files().read_spaces().unwrap().list(), None);
+        for path in &paths {
+            fs::remove_file(path).unwrap();
+        }
+        assert_eq!(files.saved().unwrap_err().kind(), ErrorKind::Damaged);
+        assert!(choose("diary").is_err() && !files.damaged().is_empty());
+    }
+
+    #[test]
+    fn a_change_of_the_lists_that_fails_has_no_effect() {
+        use crate::directory::faults::{self, Fault};
+
+        let list = |name| Some(vec![SpaceName::new(name).unwrap()]);
+        for step in 0..4 {
+            let directory = tempfile::tempdir().unwrap();
+            let files = Files::new(Keyring::of(Some(directory.path())));
+            let choose = |name| files.change_lists(|lists| lists.chosen = list(name));
+            choose("work").unwrap();
+
+            let (result, has_failed) = faults::with(Fault::FailedWrite, step, || choose("diary"));
+            let expected = if result.is_ok() { "diary" } else { "work" };
+            assert!(has_failed);
+            assert_eq!(files.read_spaces().unwrap().chosen, list(expected));
+        }
     }
 
     #[test]

@@ -71,9 +71,9 @@ pub struct SavedSpaces {
     /// Where `limits.spaces` comes from. A file from before format 5 does not say.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) named_by: Option<NamedBy>,
-    /// In stored form, the revision of the file that has the lists.
+    /// In stored form, the digest of the lists, which have a file of their own.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) lists_revision: Option<u64>,
+    pub(crate) lists_digest: Option<String>,
 }
 
 /// What has named the spaces of a list.

@@ -112,6 +112,7 @@ pub fn placement(action: Option<Action>, cli: &Cli) -> Result<()> {
             for space in &names {
                 store.cluster().pause_space(space.as_str())?;
             }
+            explain_resuming(cli);
             return print_states(spaces, PlacementState::NotReplicated, cli);
         }
         _ => {}
@@ -169,6 +170,11 @@ fn force_drop(store: &Store, spaces: &[SpaceName], is_confirmed: bool, cli: &Cli
         store.cluster().force_drop_space(space.as_str())?;
     }
     print_states(spaces, PlacementState::Dropped, cli)
+}
+
+fn explain_resuming(cli: &Cli) {
+    let add = cli.hint("placement add SPACE");
+    say!("to resume a paused space, run `{add}`");
 }
 
 /// Prints the result of a change for which no node has counted the replicas.
@@ -265,8 +271,7 @@ impl<'a> Node<'a> {
         self.change_each(spaces, |space| {
             Ok(self.store.cluster().pause_space(space.as_str())?)
         })?;
-        let add = self.cli.hint("placement add SPACE");
-        say!("to resume a paused space, run `{add}`");
+        explain_resuming(self.cli);
         Ok(())
     }
 

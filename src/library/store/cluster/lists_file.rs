@@ -1,124 +1,102 @@
-//! Keeps a store's lists of spaces in a file of their own.
+//! Keeps a store's lists of spaces in a file of their own, and in a copy of that file.
 //!
 //! A list can name every tenant and rarely changes, whereas the files that hold the rest of
 //! [`SavedSpaces`] are rewritten for each added space and each new peer. Those files therefore have
-//! only the revision of the lists, and an empty list. If the lists are lost or outdated, that empty
-//! list applies, so nothing leaves the machine by accident.
+//! only the digest of the lists. New lists are saved beside the current ones, and take effect once
+//! their digest is saved. If neither copy has the lists with that digest, reading them fails.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex};
 
-use serde::{Deserialize, Serialize};
+use consilience_crdt::model::codec::{digest, with_encoding};
 
 use crate::directory::PrivateFile;
 use crate::spaces::{SavedSpaces, SpaceLists};
-use crate::writer::{ErrorKind, Result};
+use crate::writer::Result;
 
-const NAME: &str = "lists.json";
-const REMEDY: &str = "only added spaces are replicated until you name the spaces again, or run \
-                      `consilience serve --lift-limits`";
+const NAMES: [&str; 2] = ["lists.json", "lists-copy.json"];
+const REMEDY: &str = "delete it, and the node restores it from its copy";
+const REMEDY_FOR_BOTH: &str = "restore it from a copy of the store, or delete spaces.json and \
+                               peers.json beside it, which lifts all limits and forgets the peers";
 
-#[derive(Default, Serialize, Deserialize)]
-struct Content {
-    /// The number of changes so far.
-    revision: u64,
-    #[serde(flatten)]
-    lists: SpaceLists,
-}
-
-/// The file with the lists of one store.
+/// The files with the lists of one store.
 #[derive(Clone)]
 pub struct ListsFile {
     /// `None` for an in-memory store, whose lists stay in its [`SavedSpaces`].
-    file: Option<PrivateFile>,
-    /// The lists that were last saved, which need not be read to see that they are unchanged.
-    #[cfg_attr(not(feature = "net"), expect(dead_code))]
-    saved: Arc<Mutex<Option<Content>>>,
+    copies: Option<[PrivateFile; 2]>,
 }
 
 impl ListsFile {
     pub fn of(directory: Option<&Path>) -> Self {
+        let in_directory = |path: &Path| NAMES.map(|name| PrivateFile::new(Some(path.join(name))));
         Self {
-            file: directory.map(|directory| PrivateFile::new(Some(directory.join(NAME)))),
-            saved: Arc::default(),
+            copies: directory.map(in_directory),
         }
     }
 
     /// Completes `stored` with the lists to which it refers.
     pub fn attach(&self, mut stored: SavedSpaces) -> Result<SavedSpaces> {
-        if let (Some(file), Some(revision)) = (&self.file, stored.lists_revision.take()) {
-            stored.set_lists(read_or_empty(file, revision)?);
+        if let (Some(copies), Some(wanted)) = (&self.copies, stored.lists_digest.take()) {
+            stored.set_lists(read_either(copies, &wanted)?);
         }
         Ok(stored)
     }
 
-    /// Saves the lists of `spaces` if they have changed, and returns the rest, which refers to
-    /// them. `current` is the revision to which the stored spaces refer.
+    /// Saves the lists of `spaces` if they are new or a copy is missing, and returns the rest, which
+    /// refers to them. `current` is the digest to which the stored spaces refer.
     #[cfg(feature = "net")]
-    pub fn detach(&self, spaces: &SavedSpaces, current: Option<u64>) -> Result<SavedSpaces> {
+    pub fn detach(&self, spaces: &SavedSpaces, current: Option<&str>) -> Result<SavedSpaces> {
         let lists = spaces.lists();
-        let has_lists = lists != SpaceLists::default();
         let mut rest = spaces.clone();
-        let Some(file) = self
-            .file
-            .as_ref()
-            .filter(|_| has_lists || current.is_some())
-        else {
+        let Some(copies) = self.copies.as_ref().filter(|_| spaces.list().is_some()) else {
             return Ok(rest);
         };
 
-        let mut saved = crate::writer::lock(&self.saved);
-        let is_unchanged = match (saved.take(), current) {
-            (Some(saved), Some(current)) if saved.revision == current => saved.lists == lists,
-            (_, Some(current)) => read_or_empty(file, current)? == lists,
-            (_, None) => false,
-        };
-        let mut content = Content {
-            revision: current.unwrap_or(0),
-            lists,
-        };
-        if !is_unchanged {
-            let in_file = read(file, 0).map_or(0, |content| content.revision);
-            content.revision = content.revision.max(in_file).saturating_add(1);
-            file.write_json(&content)?;
+        let new = digest_of(&lists);
+        let is_changed = current != Some(&new);
+        if is_changed || !copies.iter().all(|copy| copy.path().exists()) {
+            let replaced = current.filter(|_| is_changed);
+            let replaced = replaced.and_then(|digest| read_either(copies, digest).ok());
+            let content: Vec<_> = [lists].into_iter().chain(replaced).collect();
+            for copy in copies {
+                copy.write_json(&content)?;
+            }
         }
 
-        if has_lists {
-            rest.set_lists(empty_list());
-            rest.lists_revision = Some(content.revision);
-        }
-        *saved = Some(content);
+        // A reader that does not know the digest then sends nothing.
+        rest.set_lists(SpaceLists {
+            chosen: Some(Vec::new()),
+            named: None,
+        });
+        rest.lists_digest = Some(new);
         Ok(rest)
     }
 
-    /// Returns the path and the problem if the lists to which `stored` refers are unusable.
+    /// Returns each copy that exists without the lists to which `stored` refers, and the problem.
     #[cfg(feature = "net")]
-    pub fn check(&self, stored: &SavedSpaces) -> Option<(std::path::PathBuf, crate::Error)> {
-        let file = self.file.as_ref()?;
-        let error = read(file, stored.lists_revision?).err()?;
-        (error.kind() == ErrorKind::Damaged).then(|| (file.path().into(), error))
+    pub fn damaged(&self, stored: &SavedSpaces) -> Vec<(std::path::PathBuf, crate::Error)> {
+        let (Some(copies), Some(wanted)) = (&self.copies, &stored.lists_digest) else {
+            return Vec::new();
+        };
+        let check = |copy: &PrivateFile| {
+            copy.check(|_| {
+                read_either(copies, wanted)?;
+                read(copy, wanted, REMEDY).map(drop)
+            })
+        };
+        copies.iter().filter_map(check).collect()
     }
 }
 
-/// Accepts a later revision too, because the file is written before those that refer to it.
-fn read(file: &PrivateFile, revision: u64) -> Result<Content> {
-    let content: Content = file.read_json(REMEDY)?;
-    if content.revision < revision {
-        return Err(file.damaged("it is missing or outdated", REMEDY));
-    }
-    Ok(content)
+fn digest_of(lists: &SpaceLists) -> String {
+    with_encoding(lists, digest).to_string()
 }
 
-fn read_or_empty(file: &PrivateFile, revision: u64) -> Result<SpaceLists> {
-    match read(file, revision) {
-        Err(error) if error.kind() == ErrorKind::Damaged => Ok(empty_list()),
-        result => Ok(result?.lists),
-    }
+fn read_either([file, copy]: &[PrivateFile; 2], wanted: &str) -> Result<SpaceLists> {
+    read(file, wanted, REMEDY_FOR_BOTH).or_else(|error| read(copy, wanted, REMEDY).or(Err(error)))
 }
 
-fn empty_list() -> SpaceLists {
-    SpaceLists {
-        chosen: Some(Vec::new()),
-        named: None,
-    }
+fn read(file: &PrivateFile, wanted: &str, remedy: &str) -> Result<SpaceLists> {
+    let all: Vec<SpaceLists> = file.read_json(remedy)?;
+    let found = all.into_iter().find(|lists| digest_of(lists) == wanted);
+    found.ok_or_else(|| file.damaged("it is missing or outdated", remedy))
 }

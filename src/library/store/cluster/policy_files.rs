@@ -109,11 +109,8 @@ mod without_network {
             let mut content = old.spaces(other.as_ref());
             change(&mut content);
 
-            // A new copy would replace an admission policy that has none.
-            let policy = other.as_ref().map(|other| {
-                let newest = Policy::newest([Some(other), old.policy.as_ref()]);
-                newest.with(newest.admission, content.clone())
-            });
+            let newest = Policy::newest([other.as_ref(), old.policy.as_ref()]);
+            let policy = Some(newest.with(newest.admission, content.clone()));
             Ok(file.write_json(&WithPolicy { content, policy })?)
         }
 

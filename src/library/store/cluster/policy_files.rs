@@ -88,11 +88,11 @@ impl WithPolicy<SavedSpaces> {
 mod without_network {
     use serde::de::IgnoredAny;
 
+    use super::super::Cluster;
     use super::super::lists_file::ListsFile;
     use super::{Policy, PrivateFile, Result, SavedSpaces, WithPolicy};
     use crate::keys::PEERS;
     use crate::spaces::SPACES_FILE;
-    use crate::store::Cluster;
 
     impl Cluster<'_> {
         pub(crate) fn saved_spaces(&self) -> Result<SavedSpaces> {

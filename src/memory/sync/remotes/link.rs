@@ -14,7 +14,9 @@ use std::time::{Duration, Instant, SystemTime};
 use std::{fmt, fs};
 
 use consilience::exchange::{Exchanged, Exchanger};
-use consilience::{ErrorReason, SpaceName, SpacePolicy, Store, list_spaces, platform};
+use consilience::{
+    ErrorReason, SpaceName, SpacePolicy, Store, check_released, list_spaces, platform,
+};
 
 use super::folder::{FolderId, UnsavedFolder};
 use super::git::{
@@ -22,7 +24,6 @@ use super::git::{
 };
 use super::list::{DIRECTORY, List, Remote};
 use super::location::Place;
-use super::overdue::Overdue;
 use super::stale::{Requests, StaleCopy, is_ahead, stale_copies, withheld_spaces};
 use super::state::{LinkState, Obstacle, Occasion, Pace};
 use crate::error::{Error, ErrorKind, Result, require};
@@ -259,8 +260,8 @@ impl Link {
     /// Compares `store`, which holds the memory, with what the remote had after the last sync.
     pub(super) fn status(self, store: Option<&Store>) -> LinkStatus {
         let mut state = self.state();
-        if let Some(held) = Overdue::of_copy(&self.memory) {
-            state.last_error = Some(held.reason);
+        if let Err(held) = check_released(&self.memory.directory) {
+            state.last_error = Some(held.to_string());
         }
         let count = |store| -> Result<_> {
             let mut exchanger = Exchanger::new(store, &self.directory(), None, None)?;

@@ -221,7 +221,6 @@ fn a_copy_holds_its_remotes_and_each_shared_memory() {
     );
     copy_folder(&original, &copy);
     assert_refuses(&copy, &["sync"]);
-    assert!(ok(&copy, &["remote"]).contains("failing"));
 
     let served = Served::start(&copy, &ANY_PORT);
     until("the health check names the shared memory", || {

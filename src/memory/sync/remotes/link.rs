@@ -14,9 +14,7 @@ use std::time::{Duration, Instant, SystemTime};
 use std::{fmt, fs};
 
 use consilience::exchange::{Exchanged, Exchanger};
-use consilience::{
-    ErrorReason, SpaceName, SpacePolicy, Store, check_released, list_spaces, platform,
-};
+use consilience::{ErrorReason, SpaceName, SpacePolicy, Store, list_spaces, platform};
 
 use super::folder::{FolderId, UnsavedFolder};
 use super::git::{
@@ -259,10 +257,7 @@ impl Link {
 
     /// Compares `store`, which holds the memory, with what the remote had after the last sync.
     pub(super) fn status(self, store: Option<&Store>) -> LinkStatus {
-        let mut state = self.state();
-        if let Err(held) = check_released(&self.memory.directory) {
-            state.last_error = Some(held.to_string());
-        }
+        let state = self.state();
         let count = |store| -> Result<_> {
             let mut exchanger = Exchanger::new(store, &self.directory(), None, None)?;
             let policy = Session::default().policy(store)?;

@@ -239,8 +239,8 @@ impl Cluster<'_> {
     /// Returns a hidden space for the application's own settings, and creates it if necessary. The
     /// store need not be connected.
     ///
-    /// All nodes replicate this space, unless they are limited to a list of spaces. It is not listed
-    /// by [`Store::spaces`] or [`Store::status`], and [`Store::dump`] leaves it out.
+    /// All nodes replicate this space, unless they are limited to a list of spaces. It is not
+    /// listed by [`Store::spaces`] or [`Store::status`], and [`Store::dump`] leaves it out.
     pub fn settings(&self) -> Result<Space> {
         self.store.space(SpaceName::settings())
     }

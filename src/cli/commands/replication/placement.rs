@@ -1,8 +1,8 @@
-//! `consilience placement`: lists and changes the spaces that the running node replicates.
+//! `consilience placement`: lists and changes the spaces that this node replicates.
 //!
 //! A command checks all of its spaces before it changes the first one. Without a running node,
-//! `pause` changes the saved settings, and `add` starts a node for a store that withholds spaces, or
-//! for a shared memory without its space.
+//! `pause` changes the saved settings, and `add` starts a node for a store that withholds spaces,
+//! or for a shared memory without its space.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

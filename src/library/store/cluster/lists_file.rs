@@ -41,8 +41,8 @@ impl ListsFile {
         Ok(stored)
     }
 
-    /// Saves the lists of `spaces` if they are new or a copy is missing, and returns the rest, which
-    /// refers to them. `current` is the digest to which the stored spaces refer.
+    /// Saves the lists of `spaces` if they are new or a copy is missing, and returns the rest,
+    /// which refers to them. `current` is the digest to which the stored spaces refer.
     #[cfg(feature = "net")]
     pub fn detach(&self, spaces: &SavedSpaces, current: Option<&str>) -> Result<SavedSpaces> {
         let lists = spaces.lists();

@@ -302,7 +302,10 @@ impl Cluster<'_> {
                         && settings.limits.is_some() =>
                 {
                     tracing::warn!(%error, "cannot save this node's spaces for other programs");
-                    change_list(settings.unsaved_lists.insert(files.read_spaces()?.lists()));
+                    let old = files.read_spaces()?.lists();
+                    let mut new = old.clone();
+                    change_list(&mut new);
+                    settings.unsaved_lists = Some((old, new));
                 }
                 result => previous_lists = Some(result?),
             }

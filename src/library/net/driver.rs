@@ -157,8 +157,11 @@ impl Driver {
         let key = ClusterKey(files.keyring.start()?.bytes);
         let mut saved = files.saved()?;
         files.copy_policy();
-        if let Some(lists) = &settings.unsaved_lists {
-            saved.spaces.set_lists(lists.clone());
+        // A node that restarts with these settings must not undo a later change of the lists.
+        if let Some((old, new)) = &settings.unsaved_lists
+            && saved.spaces.lists() == *old
+        {
+            saved.spaces.set_lists(new.clone());
         }
         saved.spaces.limits = settings.limits_after(&saved.spaces.limits);
         let settings = &with_limits(settings, &saved.spaces.limits)?;

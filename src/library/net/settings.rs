@@ -28,8 +28,9 @@ pub struct Settings {
     pub mdns: bool,
     /// Replaces the saved list for this node alone.
     pub spaces: Option<Vec<SpaceName>>,
-    /// The lists that a full disk has kept from being saved. The node saves them when it can.
-    pub unsaved_lists: Option<SpaceLists>,
+    /// The saved lists, and those that a full disk has kept from replacing them. The node saves the
+    /// latter when it can.
+    pub unsaved_lists: Option<(SpaceLists, SpaceLists)>,
     pub no_gossip: bool,
     /// Replaces the saved zone.
     pub zone: Option<String>,

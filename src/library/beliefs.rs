@@ -12,11 +12,14 @@ mod cache;
 mod filter;
 mod groups;
 mod matrix;
+mod members;
+mod overlaps;
 mod sketches;
 mod summary;
 
 pub use self::cache::{BeliefCache, Beliefs, CurrentBelief};
-pub use self::filter::BeliefFilter;
+pub use self::filter::{BeliefFilter, Unread};
 pub use self::groups::Groups;
 pub use self::matrix::EmbeddingMatrix;
+pub use self::members::{EpisodeSource, Member, Origin, cited};
 pub use self::summary::{BeliefSummaries, BeliefSummary};

@@ -165,13 +165,6 @@ impl Host {
         self.0.monitor.metrics_summary(false)
     }
 
-    /// Releases the caches of idle tenants, as a background thread does once a minute.
-    #[cfg(feature = "internals")]
-    #[doc(hidden)]
-    pub fn release_idle(&self) {
-        self.0.shared.release_idle();
-    }
-
     /// Finishes the reports and deletions in progress, gives the connected peers up to three
     /// seconds to receive all writes, and [closes](Store::close) the store. Later writes fail with
     /// [`ErrorKind::Closed`]. Waits for the disk, however long that takes.

@@ -258,12 +258,13 @@ impl Search {
         for episode in episodes {
             numbers.extend(index.with_episode(digest(episode.as_str().as_bytes()))?);
         }
+        let mut large = BTreeMap::new();
         for number in index.large()? {
-            if let Some(id) = index.pattern(number)?
-                && !self.writer.cited(space, &id, episodes)?.is_empty()
-            {
-                numbers.push(number);
-            }
+            large.extend(index.pattern(number)?.map(|id| (id, number)));
+        }
+        let ids = large.keys().cloned().collect();
+        for id in self.writer.cited_by_each(space, ids, episodes)?.keys() {
+            numbers.push(large[id]);
         }
         numbers.sort_unstable();
         numbers.dedup();

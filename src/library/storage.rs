@@ -6,8 +6,8 @@
 
 mod binding;
 mod blocks;
+mod contents;
 mod continuity;
-mod deltas;
 mod disk;
 mod drops;
 mod index;
@@ -39,7 +39,7 @@ pub use index::rows::RewriteCursor;
 pub use index::sled::SledIndex;
 pub use index::sorted::{SortedFile, SortedWriter, key_prefix};
 #[cfg(feature = "internals")]
-pub use index::{Batch, BlockLimits, Update, rows::is_block};
+pub use index::{Batch, BlockLimits, Update, rows::is_of_episodes};
 pub use index::{Index, MemoryIndex, Visit};
 #[cfg(feature = "internals")]
 pub use log::Log;

@@ -11,6 +11,7 @@
 mod beliefs;
 mod changed_spaces;
 mod cluster;
+mod episodes;
 mod erase;
 mod format0;
 mod handle;

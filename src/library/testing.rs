@@ -5,7 +5,7 @@ use consilience_crdt::model::SpaceName;
 use consilience_crdt::replica::{Client, Error, Next, Outcome, Replica, Server};
 
 use crate::process::{Access, Local};
-use crate::storage::TemporaryFiles;
+use crate::storage::{SpaceReplica, TemporaryFiles};
 use crate::store::{Mode, Store};
 use crate::tombstone::space_of;
 use crate::writer::Result;
@@ -62,6 +62,20 @@ pub fn pull(to: &Store, from: &Store, space: &SpaceName, responses_max: usize) -
         })?;
     }
     Ok(Outcome::Busy)
+}
+
+/// Returns the spaces whose table, shared counts or samples do not follow from their patterns.
+pub fn misderived_spaces(store: &Store) -> Result<Vec<SpaceName>> {
+    let writer = &store.local().expect(LOCAL).writer;
+    let check = |name: &SpaceName, replica: &SpaceReplica| {
+        Ok(replica
+            .storage()
+            .check_derived_rows()
+            .err()
+            .map(|_| name.clone()))
+    };
+    let results = writer.inspect_each(writer.spaces(), check)?;
+    Ok(results.into_iter().flatten().collect())
 }
 
 /// Makes the next pulls compare Merkle roots, as a store with large patterns does once an hour.

@@ -116,7 +116,9 @@ pub use self::erased::Erased;
 pub use self::evidence::{Admission, EpisodeTimes, Evidence};
 pub use self::exemptions::SharedEpisodes;
 pub use self::index::{TombstoneIndex, Tombstones};
-pub use self::marker::{BY_MEANING, THRESHOLD_SETTING, is_blank, is_sentinel, space_of};
+pub use self::marker::{
+    ANY_EVIDENCE, BY_MEANING, THRESHOLD_SETTING, is_blank, is_flag, is_sentinel, salted, space_of,
+};
 pub use self::record::Tombstone;
 pub use self::retired::RetiredHeader;
 pub use self::sentinel::{Sentinel, holds_digests};

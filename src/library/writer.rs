@@ -41,6 +41,7 @@ pub use self::handle::Writer;
 pub use self::history::PastChange;
 pub use self::matrix::EmbeddingMatrix;
 pub use self::reads::dumps::{DumpChanges, DumpStart};
+pub use self::reads::episodes::CitationQuery;
 pub use self::reads::{Page, ReadMode, key_ranges};
 pub use self::replica_check::ReplicaCheck;
 pub use self::restrictions::{SpaceVersions, unless_dropped};

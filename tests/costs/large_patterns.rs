@@ -145,7 +145,7 @@ fn a_recall_after_a_report_costs_the_same_for_a_large_belief() {
 
 #[cfg(feature = "net")]
 #[test]
-fn a_host_keeps_20_bytes_for_an_episode_also_after_a_health_check_and_a_failed_report() {
+fn a_host_keeps_no_episodes_but_samples_also_after_a_health_check_and_a_failed_report() {
     const EPISODES: usize = 16_000;
     let _guard = exclusive();
     let disk = consilience::storage::TemporaryFiles::default();
@@ -173,7 +173,44 @@ fn a_host_keeps_20_bytes_for_an_episode_also_after_a_health_check_and_a_failed_r
     drop(host);
 
     let kept = region.change().bytes_allocated - region.change().bytes_deallocated;
-    assert!(kept <= 20 * 2 * EPISODES, "{kept} bytes");
+    assert!(kept <= 4 * 2 * EPISODES, "{kept} bytes");
+}
+
+#[test]
+fn a_cold_listing_reads_as_much_with_100_times_the_episodes() {
+    let _guard = exclusive();
+    let cost = |size: usize| {
+        // Two nodes give one meaning different ids, and half of their episodes are the same.
+        let [store, peer] = [("a", 0), ("b", size / 2)].map(|(id, first)| {
+            let store = Store::in_memory().unwrap();
+            let feed = store.space("s").unwrap().feed("engine").unwrap();
+            let episodes =
+                (first..first + size).map(|each| digest(&each.to_le_bytes()).to_string());
+            let belief = Observation::new(id).episodes(episodes).vector(&[1.0, 2.0]);
+            feed.by_meaning().unwrap().report([belief]).unwrap();
+            store
+        });
+        let name = consilience::SpaceName::new("s").unwrap();
+        consilience::testing::pull(&store, &peer, &name, usize::MAX).unwrap();
+        // A snapshot has the embedding and all episodes in one record.
+        store.maintenance().compact().unwrap();
+
+        let summaries = || {
+            store
+                .space("s")
+                .unwrap()
+                .inspect()
+                .belief_summaries()
+                .unwrap()
+        };
+        // Reading a row or a record allocates a copy of it.
+        let cost = allocated(|| drop(summaries()));
+        assert_eq!(summaries().get("a").unwrap().episode_count, size + size / 2);
+        cost
+    };
+    let [small, large] = [300, 30_000].map(cost);
+    // The larger belief has twice the members, because both patterns are continued.
+    assert!(large <= 3 * small, "{small} and {large} bytes");
 }
 
 #[test]

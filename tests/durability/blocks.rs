@@ -6,11 +6,11 @@ use std::error::Error;
 use std::sync::{Arc, Mutex};
 
 use consilience::storage::{
-    Batch, Detail, Disk, Index, SpaceReplica, SpaceStorage, TemporaryFiles, is_block, lock,
+    Batch, Detail, Disk, Index, SpaceReplica, SpaceStorage, TemporaryFiles, is_of_episodes, lock,
 };
 use consilience_crdt::model::{
-    Author, Change, Entries, EpisodeId, Event, Hash4, Observation, Parts, PatternId, Ratio,
-    Removed, ReplicaId, SpaceName,
+    Author, Change, Embedding, Entries, EpisodeId, Event, Hash4, NewDescription, Observation,
+    Parts, PatternId, Ratio, Removed, ReplicaId, SpaceName,
 };
 use consilience_crdt::replica::{
     Client, Memory, Next, Replica, Request, Rule, Storage, pull_with, without,
@@ -21,11 +21,19 @@ use crate::support::{self, episodes, label, pattern, replica, seeds, text};
 
 type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 
-const PATTERNS: [&str; 2] = ["p", "q"];
+const PATTERNS: [&str; 3] = ["p", "q", "r"];
 /// The key of the index's position, which a cleared index does not have.
 const POSITION: &[u8] = &[8, 0, 0];
-/// The length of a block's key before the end of its range.
-const BLOCK_PREFIX: usize = 21;
+/// Where the key of a row of episodes has its kind, and the kinds that belong to one pattern.
+const KIND_AT: usize = 5;
+const BLOCK: u8 = 2;
+const SAMPLE: u8 = 3;
+/// The length of such a key up to the end of the pattern's key.
+const BLOCK_PREFIX: usize = 24;
+
+fn is_block(key: &[u8]) -> bool {
+    is_of_episodes(key) && key[KIND_AT] == BLOCK
+}
 
 fn space() -> SpaceName {
     SpaceName::new("space").unwrap()
@@ -80,18 +88,26 @@ impl Node {
         self.commit();
     }
 
-    /// Returns the keys and rows of all blocks.
-    fn blocks(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let mut blocks = Vec::new();
+    /// Returns the keys and rows of all blocks, samples, tables and shared counts.
+    fn rows_of_episodes(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let mut rows = Vec::new();
         let mut visit = |key: &[u8], row: &[u8]| {
-            blocks.extend(is_block(key).then(|| (key.to_vec(), row.to_vec())));
+            rows.extend(is_of_episodes(key).then(|| (key.to_vec(), row.to_vec())));
             Ok(true)
         };
         self.index.scan(&[], &[], &mut visit).unwrap();
+        rows
+    }
+
+    /// Returns the keys and rows of all blocks.
+    fn blocks(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let mut blocks = self.rows_of_episodes();
+        blocks.retain(|(key, _)| is_block(key));
         blocks
     }
 
-    /// Fails unless the committed patterns are those of `model`, and every block has a head.
+    /// Fails unless the committed patterns are those of `model`, every block has a head, and the
+    /// table and the counts agree with the patterns.
     fn compare(&self, model: &Replica<Memory>) -> Result {
         let reader = lock(&self.disk).reader();
         let mut orphans = self.blocks();
@@ -110,7 +126,30 @@ impl Node {
         if !orphans.is_empty() {
             return Err("a block has no head".into());
         }
+        if !reader.has_derived_rows(0, &space())? {
+            return Err("a derived row is wrong".into());
+        }
+
+        let keys = PATTERNS.map(|id| model.key(&pattern(id))).to_vec();
+        let mut cited = BTreeSet::new();
+        for id in PATTERNS.map(pattern) {
+            cited.extend(model.entries(&id)?.episodes());
+        }
+        let sought = &cited | &episodes(&["0", "7", "é9", "absent"]);
+        assert_eq!(
+            reader.cited(0, &space(), &[(keys.clone(), &sought)])?,
+            [cited.clone()]
+        );
+        assert_eq!(reader.count_episodes(0, &space(), &[keys])?, [cited.len()]);
         Ok(())
+    }
+}
+
+/// A description with which the table lists even a small pattern of an engine.
+fn with_embedding() -> NewDescription {
+    NewDescription {
+        embedding: Embedding::f32(&[1.0, 0.0]).ok(),
+        ..label("d")
     }
 }
 
@@ -142,12 +181,12 @@ impl History {
 
     fn change(&mut self) -> Change {
         let random = &mut self.random;
-        let id = pattern(PATTERNS[usize::from(random.percent(20))]);
+        let id = pattern(PATTERNS[random.pick(&[0, 0, 0, 0, 0, 0, 1, 1, 2])]);
         let count = random.pick(&[0, 1, 1, 2, 2, 3, 5, 8, 24]);
-        // Some ids are prefixes of others, split a character, or are too alike for a separator.
-        let long = "x".repeat(250);
+        // Some ids are UUIDs, and some are flags of a tombstone.
+        let uuid = "67e55044-10b1-426f-9247-bb680e5fe0c";
         let mut episode = || {
-            let prefix = random.pick(&["", "", "", "é", "è", &long]);
+            let prefix = random.pick(&["", "", "", "é", "\0kept-", uuid]);
             EpisodeId::new(&format!("{prefix}{}", random.below(14))).unwrap()
         };
         let named = (0..count).map(|_| episode()).collect();
@@ -165,7 +204,7 @@ impl History {
             _ => Change::Observe(Observation {
                 pattern: id,
                 episodes: named,
-                description: [text("a"), text("b"), label("c")]
+                description: [text("a"), with_embedding(), label("c")]
                     .get(random.below(6))
                     .cloned(),
                 opinion: random.percent(60).then_some((Some(Ratio::ONE), Ratio::ONE)),
@@ -241,7 +280,7 @@ impl History {
         Ok(self.peer.add_forks(actor)?)
     }
 
-    /// Rewrites the log as an erasure does. No block may then show any part of a retracted id.
+    /// Rewrites the log as an erasure does. No pattern that is gone or small may then have a row.
     fn erase(&mut self) -> Result {
         let mut rewrite = self.node.replica.cut_log()?;
         self.node.replica.select_until(&mut rewrite, u64::MAX)?;
@@ -249,14 +288,15 @@ impl History {
         self.cut_power_after_every_row()?;
         self.node.replica.rewrite_log()?;
 
+        self.node.commit();
+        let reader = lock(&self.node.disk).reader();
         for id in PATTERNS.map(pattern) {
-            let cited = self.model.entries(&id)?.episodes();
-            for (key, _) in self.node.blocks() {
-                let (prefix, end) = key.split_at(BLOCK_PREFIX);
-                let is_cited = |episode: &EpisodeId| episode.as_str().as_bytes().starts_with(end);
-                if prefix.ends_with(&self.model.key(&id).0) {
-                    assert!(end == [0xff] || cited.iter().any(is_cited), "{end:?}");
-                }
+            let key = self.model.key(&id);
+            let is_large = reader.head(0, &key)?.is_some();
+            for (row, _) in self.node.rows_of_episodes() {
+                let is_own = [BLOCK, SAMPLE].contains(&row[KIND_AT])
+                    && row[..BLOCK_PREFIX].ends_with(&key.0);
+                assert!(is_large || !is_own, "{row:?}");
             }
         }
         Ok(())
@@ -317,10 +357,15 @@ impl History {
             assert_eq!(writer.get(&space(), &id)?, whole);
 
             let Some(whole) = whole else { continue };
-            for sought in episodes(&["0", "12", "7", "è", "é9"]) {
+            for sought in episodes(&["0", "12", "7", "é9", "\u{1}"]) {
                 let excerpt = self.node.replica.excerpt(&id, &[sought.clone()].into())?;
-                let first = |all: &BTreeSet<EpisodeId>| all.range(sought.clone()..).next().cloned();
-                assert_eq!(first(&excerpt.unwrap().episodes), first(&whole.episodes));
+                let found = |all: &BTreeSet<EpisodeId>| {
+                    let is_flag = |id: &&EpisodeId| id.as_str().starts_with('\0');
+                    let flags: Vec<_> = all.iter().filter(is_flag).cloned().collect();
+                    let has_evidence = sought == "\u{1}" && all.len() > flags.len();
+                    (all.contains(&sought), flags, has_evidence)
+                };
+                assert_eq!(found(&excerpt.unwrap().episodes), found(&whole.episodes));
             }
         }
         Ok(())
@@ -350,6 +395,7 @@ fn the_random_changes_catch_a_planted_bug_in_each_rule_of_recovery() {
         (Rule::BlocksFirst, "had to be rebuilt"),
         (Rule::RepairTorn, "do not match its head"),
         (Rule::VerifyRollback, "has other entries"),
+        (Rule::DeriveTorn, "a derived row is wrong"),
     ] {
         let mut errors = (1..30).filter_map(|seed| without(Some(rule), || run(seed)).err());
         let is_caught = errors.any(|error| error.to_string().contains(symptom));
@@ -363,7 +409,7 @@ fn cite(id: &PatternId, numbers: impl IntoIterator<Item = usize>) -> Change {
 }
 
 #[test]
-fn a_conversion_a_split_a_merge_and_a_fork_survive_a_power_cut_after_every_row() -> Result {
+fn a_conversion_a_new_block_a_merge_and_a_fork_survive_a_power_cut_after_every_row() -> Result {
     let id = pattern("p");
     let mut history = History::new(1);
     let mut blocks = Vec::new();
@@ -412,11 +458,20 @@ fn with_large_pattern() -> (Node, Entries) {
     (node, entries)
 }
 
+/// Rewrites a sealed block by retracting an episode and citing it again. Returns its old row.
+fn outdate_last_block(node: &mut Node) -> (Vec<u8>, Vec<u8>) {
+    let outdated = node.blocks().pop().unwrap();
+    node.write(&Change::Retract(pattern("p"), episodes(&["011"])));
+    node.write(&cite(&pattern("p"), [11]));
+    assert!(!node.blocks().contains(&outdated));
+    outdated
+}
+
 #[test]
 fn a_deleted_or_outdated_block_reaches_no_peer_as_a_removal() -> Result {
     let (mut node, _) = with_large_pattern();
     let id = pattern("p");
-    let outdated = node.blocks().pop().unwrap();
+    let outdated = outdate_last_block(&mut node);
     node.write(&cite(&id, [13]));
     let mut peer = replica(2);
     peer.pull_from(&mut node.replica)?;
@@ -450,8 +505,7 @@ fn recovery_does_not_take_a_deleted_or_outdated_block_for_an_interrupted_write()
     let retraction = Change::Retract(id.clone(), episodes(&["000", "001"]));
     for pending in [cite(&id, [13]), retraction] {
         let (mut node, _) = with_large_pattern();
-        let outdated = node.blocks().pop().unwrap();
-        node.write(&cite(&id, [14]));
+        let outdated = outdate_last_block(&mut node);
         node.index.sync()?;
         let blocks = node.blocks();
         node.write(&pending);
@@ -462,8 +516,10 @@ fn recovery_does_not_take_a_deleted_or_outdated_block_for_an_interrupted_write()
             for kept in 0..node.index.unsynced().len() {
                 let index = node.index.after_crash(kept);
                 index.apply(&Batch::from([(key.clone().into(), row.clone())]))?;
-                let recovered = Node::open(node.files.copy(), index, 2)?;
-                assert_eq!(recovered.replica.entries(&id)?, node.replica.entries(&id)?);
+                let recovered = support::writer(node.files.copy(), index);
+                assert_eq!(recovered.get(&space(), &id)?, node.replica.get(&id)?);
+                let entries = recovered.run(&space(), |replica| replica.entries(&pattern("p")))?;
+                assert_eq!(entries, node.replica.entries(&id)?);
             }
         }
     }

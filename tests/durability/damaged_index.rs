@@ -76,10 +76,10 @@ fn every_access_rebuilds_a_corrupt_index() {
             Ok(writer.history(space, &pattern("p"), true)?.len())
         }),
         ("citation", |writer, space| {
+            let patterns = vec![pattern("p")];
             Ok(writer
-                .cited(space, &pattern("p"), &episodes(&["e"]))?
-                .contains("e")
-                .into())
+                .cited_by_each(space, patterns, &episodes(&["e"]))?
+                .len())
         }),
         // The write that meets the damage is rolled back.
         ("write", |writer, space| {

@@ -1,7 +1,7 @@
 //! The API for a server that has an engine.
 
 mod bad_disk;
-mod idle;
+mod eviction;
 
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
@@ -90,7 +90,7 @@ fn a_belief_counts_all_episodes_and_goes_with_the_last() {
     };
     assert_eq!((recalled(0.7), recalled(0.8)), (1, 0));
 
-    assert_eq!(tenant.forget(belief.episodes()), Ok(true));
+    assert_eq!(tenant.forget(belief.episodes().unwrap()), Ok(true));
     assert_eq!(report(&tenant, 150), Ok(0));
     assert!(tenant.belief(belief.id()).is_none() && recalled(0.0) == 0);
 }

@@ -22,7 +22,7 @@ fn found(id: &str, episode: &str, vector: [f32; 2]) -> Observation {
 #[test]
 #[ignore = "slow, but part of .ci/run"]
 fn a_summary_agrees_with_its_belief_after_any_changes() {
-    // Reading whole beliefs unpacks all episodes, so a replica does that.
+    // Reading whole beliefs loads all episodes, so a replica does that.
     let [space, replica] = [space(), space()];
     space.observe(found("other", "e", [-1.0, 0.0])).unwrap();
     let unchanged = space.inspect().belief_summaries().unwrap();
@@ -52,7 +52,7 @@ fn a_summary_agrees_with_its_belief_after_any_changes() {
             assert_eq!(summary.pattern.id, whole.id);
             assert_eq!(summary.pattern.confidence, whole.confidence);
             assert_eq!(summary.episode_count, whole.episodes.len());
-            assert!(summary.episodes().eq(&whole.episodes));
+            assert_eq!(summary.episodes().unwrap(), whole.episodes);
             assert_eq!(
                 summary.pattern.episodes.len(),
                 whole.episodes.len().min(100)

@@ -3,13 +3,14 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use consilience::storage::{Batch, BlockLimits, Index, MemoryIndex, Update, Visit, is_block};
+use consilience::storage::{Batch, BlockLimits, Index, MemoryIndex, Update, Visit, is_of_episodes};
 use consilience_crdt::replica::Rule;
 
 /// So small that a pattern is large from its second entry on, and a block has about two episodes.
 const BLOCK_LIMITS: BlockLimits = BlockLimits {
     pattern_min: 600,
-    block_max: 24,
+    block_max: 3,
+    sample: 3,
 };
 
 /// An in-memory index that can simulate a crash. Clones are handles to the same index.
@@ -80,7 +81,7 @@ impl Index for CrashingIndex {
     }
 
     fn apply(&self, batch: &Batch) -> io::Result<()> {
-        let is_delayed = |key: &[u8]| is_block(key) && !Rule::BlocksFirst.holds();
+        let is_delayed = |key: &[u8]| is_of_episodes(key) && !Rule::BlocksFirst.holds();
         let (delayed, rows) = batch
             .clone()
             .into_iter()

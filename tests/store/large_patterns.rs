@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{io, thread};
 
-use consilience::storage::{Batch, Index, MemoryIndex, TemporaryFiles, Visit, is_block};
+use consilience::storage::{Batch, Index, MemoryIndex, TemporaryFiles, Visit, is_of_episodes};
 use consilience::writer::Writer;
 use consilience::{Observation, Store};
 use consilience_crdt::model::{Change, EpisodeId, SpaceName};
@@ -105,11 +105,17 @@ fn one_more_episode_writes_little() {
     let writer = support::writer(TemporaryFiles::default(), index.clone());
     let space = SpaceName::new("s").unwrap();
     writer.create_space(&space).unwrap();
-    assert!(cite(&writer, &space, "large", 0..200));
+    // An update rewrites the open block, so it costs about 16 ids. These are as long as a UUID.
+    let cite = |numbers: std::ops::Range<usize>| {
+        let episodes = numbers.map(|number| EpisodeId::new(&format!("{number:036}")).unwrap());
+        let change = Change::CiteMissing(pattern("large"), episodes.collect());
+        writer.write(&space, vec![(change, 1)]).unwrap();
+    };
+    cite(0..200);
 
     index.1.store(0, Ordering::Relaxed);
     for number in 200..200 + WRITES {
-        assert!(cite(&writer, &space, "large", [number]));
+        cite(number..number + 1);
     }
 
     let mean = index.1.load(Ordering::Relaxed) / WRITES;
@@ -252,7 +258,7 @@ fn dropping_a_space_deletes_its_blocks() {
     let blocks = || {
         let mut count = 0;
         let mut visit = |key: &[u8], _: &[u8]| {
-            count += usize::from(is_block(key));
+            count += usize::from(is_of_episodes(key));
             Ok(true)
         };
         index.scan(&[], &[], &mut visit).unwrap();

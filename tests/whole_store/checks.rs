@@ -93,11 +93,18 @@ pub fn check_reads(
             .filter(|belief| belief.id() == note_id(topic));
         let stored = pattern.iter().flat_map(|pattern| &pattern.episodes);
         assert!(
-            stored.eq(belief.flat_map(|belief| belief.episodes())),
+            stored
+                .cloned()
+                .eq(belief.flat_map(|belief| episodes_of(belief))),
             "{node}: a note is hidden"
         );
     }
     Ok(())
+}
+
+/// Returns all episodes of a belief. The test's own read neither meets nor uses up a fault.
+pub fn episodes_of(belief: &BeliefSummary) -> BTreeSet<consilience::EpisodeId> {
+    super::node::without_failing_reads(|| belief.episodes()).unwrap()
 }
 
 /// Compares promises with the `beliefs` that are served, and with the text of some `reads`.
@@ -112,7 +119,10 @@ fn assert_kept(
     let mut suppressible = BTreeSet::new();
     let mut meanings = BTreeSet::new();
     for belief in beliefs {
-        let episodes: Vec<_> = belief.episodes().map(|id| number_of(id.as_str())).collect();
+        let episodes: Vec<_> = episodes_of(belief)
+            .iter()
+            .map(|id| number_of(id.as_str()))
+            .collect();
         let has_embedding = !belief.embedding().is_empty();
         // A removal reaches a pattern without an embedding only if it has seen all its episodes.
         let was_seen = |episode: &usize| promises.contains(&(Promise::Suppressed, *episode));

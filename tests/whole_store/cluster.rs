@@ -125,6 +125,10 @@ impl Cluster {
                 node.kill();
                 node.start();
             }
+            // After a failed write, the writer may be unable to open its replicas.
+            if let Ok(wrong) = consilience::testing::misderived_spaces(node.store()) {
+                assert!(wrong.is_empty(), "{node}: {step:?} misderives {wrong:?}");
+            }
             if self.has_damage {
                 // The record of a drop may be gone too.
                 let is_dropped = |tenant: &usize| {

@@ -47,6 +47,18 @@ pub struct Machine {
 
 struct SharedMachine(Mutex<Machine>);
 
+thread_local! {
+    static READS_MAY_FAIL: std::cell::Cell<bool> = const { std::cell::Cell::new(true) };
+}
+
+/// Runs a read of the test itself, on which no machine plays a fault.
+pub fn without_failing_reads<T>(read: impl FnOnce() -> T) -> T {
+    READS_MAY_FAIL.set(false);
+    let result = read();
+    READS_MAY_FAIL.set(true);
+    result
+}
+
 impl Environment for SharedMachine {
     fn now(&self) -> Option<SystemTime> {
         Some(time_of(self.0.lock().unwrap().step))
@@ -60,15 +72,16 @@ impl Environment for SharedMachine {
         let smallest = match limit {
             Limit::LogFile => 1_000,
             Limit::SmallPattern => 400,
-            Limit::Block => 40,
+            Limit::Block | Limit::Sample => 2,
             Limit::Continuation => 4,
             Limit::LargePattern => 1,
-            Limit::PackedChunk => 2,
             Limit::CopiedIndex => 300,
             Limit::Page | Limit::Sentinel => 3,
             Limit::Replay => 2_000,
             Limit::WordIndex => 5,
             Limit::SearchIndexes => 500,
+            // Evictions are steps of the plan.
+            Limit::TenantCaches => return None,
         };
         Some(smallest * self.0.lock().unwrap().scale)
     }
@@ -92,6 +105,9 @@ impl Environment for SharedMachine {
     }
 
     fn before_log_read(&self) -> io::Result<()> {
+        if !READS_MAY_FAIL.get() {
+            return Ok(());
+        }
         let mut machine = self.0.lock().unwrap();
         let Range { start, end } = machine.failing_reads;
         machine.failing_reads = start.saturating_sub(1)..end.saturating_sub(1);

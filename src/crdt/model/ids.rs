@@ -44,7 +44,8 @@ impl Actor {
 
     /// Returns the companion actor for engine writes in the same process. Its tag lets every node
     /// distinguish automatic from manual writes.
-    pub(crate) fn engine_actor(self) -> Self {
+    #[must_use]
+    pub fn engine_actor(self) -> Self {
         Self(ENGINE | self.0 & (u64::MAX >> 24))
     }
 

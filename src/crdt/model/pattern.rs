@@ -9,7 +9,6 @@
 pub mod contribution;
 pub mod large;
 pub mod limits;
-mod packed;
 mod provenance;
 pub mod value;
 
@@ -20,8 +19,6 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use self::limits::PackingLimits;
-use self::packed::PackedEpisodes;
 use self::provenance::{Provenance, writes};
 use super::description::quote::Quote;
 use super::description::{Content, Description};
@@ -103,22 +100,33 @@ pub struct Sources {
     /// Whether the read has left out deleted episodes or quotes that are still stored.
     #[serde(skip)]
     pub is_redacted: bool,
-    /// Whether the episodes are listed, packed or omitted. This field is not serialized, so a
-    /// decoded pattern always counts as listed.
-    #[serde(skip)]
+    /// Whether the episodes are listed, sampled or omitted.
+    #[serde(default, skip_serializing_if = "EpisodeForm::is_listed")]
     pub form: EpisodeForm,
 }
 
-/// Where the episodes of a [`Pattern`] are: see `pattern/large.rs`.
-#[derive(Clone, PartialEq, Debug, Default)]
+/// Which episodes a [`Pattern`] has in memory: see `pattern/large.rs`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum EpisodeForm {
     /// [`Pattern::episodes`] has all episodes. Applications see only this form.
     #[default]
     Listed,
-    /// The episodes are packed here to save memory, and [`Pattern::episodes`] is empty.
-    Packed(PackedEpisodes),
+    /// The pattern has this many episodes. [`Pattern::episodes`] has the
+    /// [highest](large::sample_size) ones, and those that its texts quote. Which of them were cited
+    /// manually is unknown.
+    Sampled(usize),
     /// The pattern was read without them.
     Omitted,
+}
+
+impl EpisodeForm {
+    #[expect(
+        clippy::trivially_copy_pass_by_ref,
+        reason = "serde passes a reference"
+    )]
+    fn is_listed(&self) -> bool {
+        *self == Self::Listed
+    }
 }
 
 impl Sources {
@@ -292,12 +300,8 @@ impl Pattern {
             return None;
         }
 
-        if let EpisodeForm::Packed(packed) = &mut self.sources.form {
-            packed.extend(&edit.added);
-            packed.remove(&edit.removed);
-            if packed.len() <= PackingLimits::current().large_pattern {
-                return None;
-            }
+        if let EpisodeForm::Sampled(count) = self.sources.form {
+            self.edit_sample(count, edit)?;
         } else {
             self.episodes.extend(edit.added.iter().cloned());
             for episode in &edit.removed {

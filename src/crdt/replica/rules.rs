@@ -62,6 +62,8 @@ pub enum Rule {
     RepairTorn,
     /// The repair must reproduce the checksum. A replayed fork would otherwise drop episodes.
     VerifyRollback,
+    /// After a crash, the table of episodes and the shared counts are derived again.
+    DeriveTorn,
 }
 
 thread_local! { static OFF: Cell<Option<Rule>> = const { Cell::new(None) }; }

@@ -257,6 +257,9 @@ pub struct Place {
     pub number: u32,
     /// The approximate size in bytes.
     pub size: u32,
+    /// The distance in bytes from the start of the record, if the storage has looked it up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offset: Option<u32>,
 }
 
 impl Place {
@@ -265,6 +268,7 @@ impl Place {
             record,
             number,
             size: u32::try_from(content.size()).unwrap_or(u32::MAX),
+            offset: None,
         }
     }
 }
@@ -610,8 +614,7 @@ pub trait Storage {
     /// Reads a whole pattern from the index, or returns `None` if the index has no such pattern. An
     /// error of the kind [`io::ErrorKind::InvalidData`] means that the stored pattern is damaged.
     fn pattern(&self, key: &Key) -> io::Result<Option<Stored>>;
-    /// Reads a pattern with at least the first episode at or after each of `sought`. That shows
-    /// whether the pattern cites an episode, or any with a prefix.
+    /// Reads a pattern with at least those of the `sought` episodes that it cites.
     fn excerpt(&self, key: &Key, _sought: &BTreeSet<EpisodeId>) -> io::Result<Option<Excerpt>> {
         Ok(self.pattern(key)?.map(Excerpt::from))
     }

@@ -6,10 +6,12 @@ use std::sync::{Arc, Weak};
 
 use consilience_crdt::model::{Pattern, PatternId, Snapshot};
 
-use super::filter::BeliefFilter;
+use super::filter::{BeliefFilter, Unread};
 use super::groups::Groups;
+use super::members::{EpisodeSource, Member, Origin};
 use super::summary::BeliefSummaries;
 use crate::tombstone::{Threshold, Tombstones};
+use crate::writer::Result;
 
 /// A belief: a group of patterns with similar embeddings, from any node. Returned by
 /// [`Space::current_beliefs`](crate::Space::current_beliefs).
@@ -127,45 +129,69 @@ impl BeliefCache {
         self.beliefs.threshold
     }
 
-    /// Regroups the changed patterns, and applies the tombstones. Unpacks the patterns that those
-    /// apply to.
-    pub fn update(&mut self, patterns: &mut Snapshot, tombstones: Option<Tombstones>) {
+    /// Regroups the changed patterns, and applies the tombstones. If that needs more than the
+    /// samples of some patterns, the caller must read those whole, and call again.
+    pub fn update(
+        &mut self,
+        patterns: &Snapshot,
+        tombstones: Option<Tombstones>,
+    ) -> Result<(), Unread> {
         let has_new_tombstones = self.filter.set_tombstones(tombstones);
         if !has_new_tombstones && self.changed.is_empty() {
-            return;
+            return Ok(());
         }
 
         let mut changed = std::mem::take(&mut self.changed);
         let dirty_leaders = &mut self.dirty_leaders;
         dirty_leaders.extend(regroup(&mut self.groups, &changed, |id| patterns.get(id)));
 
-        let filtered = self.filter.update(patterns, &changed, &mut self.groups);
+        let filtered = match self.filter.update(patterns, &changed, &mut self.groups) {
+            Ok(filtered) => filtered,
+            Err(unread) => {
+                self.changed = &changed | &unread.0;
+                return Err(unread);
+            }
+        };
         let visible = |id: &PatternId| self.filter.get(patterns, id);
         dirty_leaders.extend(regroup(&mut self.groups, &filtered, visible));
         changed.extend(filtered);
         self.uncombined.get_or_insert_default().extend(changed);
         self.are_summaries_stale = true;
+        Ok(())
     }
 
     /// Like [`BeliefCache::beliefs`], for the summaries.
-    pub fn summaries(&mut self, patterns: &Snapshot) -> Arc<BeliefSummaries> {
-        if std::mem::take(&mut self.are_summaries_stale) {
-            let visible = |id: &PatternId| self.filter.get(patterns, id).cloned();
+    pub fn summaries(
+        &mut self,
+        patterns: &Snapshot,
+        source: impl FnOnce() -> Arc<dyn EpisodeSource>,
+    ) -> Result<Arc<BeliefSummaries>> {
+        if self.are_summaries_stale {
+            let member = |id: &PatternId| {
+                let pattern = self.filter.get(patterns, id)?.clone();
+                let is_stored = Arc::ptr_eq(&pattern, patterns.get(id)?);
+                let origin = if is_stored && !pattern.sources.is_redacted {
+                    Origin::Stored
+                } else {
+                    Origin::Filtered
+                };
+                Some(Member { pattern, origin })
+            };
+            let members = |id| {
+                members_of(&self.groups, id)
+                    .iter()
+                    .filter_map(member)
+                    .collect()
+            };
             let leaders = patterns
                 .keys()
                 .map(|id| self.groups.leader(id).unwrap_or(id));
-            let beliefs = leaders.collect::<BTreeSet<_>>().into_iter().map(|id| {
-                (
-                    id,
-                    members_of(&self.groups, id)
-                        .iter()
-                        .filter_map(visible)
-                        .collect(),
-                )
-            });
-            self.summaries = Arc::new(self.summaries.updated(beliefs));
+            let leaders = leaders.collect::<BTreeSet<_>>().into_iter();
+            let beliefs = leaders.map(|id| (id, members(id)));
+            self.summaries = Arc::new(self.summaries.updated(beliefs, &source())?);
+            self.are_summaries_stale = false;
         }
-        self.summaries.clone()
+        Ok(self.summaries.clone())
     }
 
     /// Returns the beliefs. `patterns` must be those of the last update.

@@ -5,6 +5,7 @@
 //! incrementally: a change to a pattern that is unrelated to any tombstone costs one comparison per
 //! tombstone, and a change to a tombstone one search for its neighbors.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -18,6 +19,9 @@ use crate::tombstone::{
 /// Up to this many changed patterns are compared with every tombstone. For more, it is cheaper to
 /// look up the neighbors of each tombstone, which skips most comparisons.
 const INCREMENTAL_MAX: usize = 64;
+
+/// The sampled patterns of which an update needs all episodes.
+pub struct Unread(pub BTreeSet<PatternId>);
 
 /// The effect of a space's tombstones on its patterns.
 #[derive(Default)]
@@ -37,6 +41,8 @@ pub struct BeliefFilter {
     /// The patterns that may have joined or left `citing_erased` since the last update.
     unchecked: BTreeSet<PatternId>,
     overrides: Overrides,
+    /// Whether an update that has ended with [`Unread`] patterns has left `overrides` out of date.
+    are_overrides_stale: bool,
     /// For each pattern that has returned after a removal, the ids of the covering tombstones.
     returned: BTreeMap<PatternId, Vec<PatternId>>,
 }
@@ -68,10 +74,10 @@ impl BeliefFilter {
     /// `groups` must contain the embeddings of all patterns, except for those that were hidden.
     pub fn update(
         &mut self,
-        patterns: &mut Snapshot,
+        patterns: &Snapshot,
         changed: &BTreeSet<PatternId>,
         groups: &mut Groups,
-    ) -> BTreeSet<PatternId> {
+    ) -> Result<BTreeSet<PatternId>, Unread> {
         let tombstones = std::mem::take(&mut self.changed_tombstones);
         let has_new_tombstones = !tombstones.is_empty();
         let is_related = |filter: &Self| {
@@ -96,17 +102,20 @@ impl BeliefFilter {
             }
         }
         self.find_erased(patterns);
-        if !has_new_tombstones && !was_related && !is_related(self) {
-            return BTreeSet::new();
+        self.are_overrides_stale |= has_new_tombstones || was_related || is_related(self);
+
+        let mut unread = self.unchecked.clone();
+        if self.are_overrides_stale {
+            let is_sampled = |id: &&_| matches!(patterns.get(*id), Some(each) if !each.is_whole());
+            unread.extend(self.related.keys().filter(is_sampled).cloned());
+        }
+        if !unread.is_empty() {
+            return Err(Unread(unread));
+        }
+        if !std::mem::take(&mut self.are_overrides_stale) {
+            return Ok(BTreeSet::new());
         }
 
-        for id in self.related.keys().chain(&self.citing_erased) {
-            if matches!(patterns.get(id), Some(pattern) if !pattern.is_whole()) {
-                Arc::make_mut(patterns)
-                    .entry(id.clone())
-                    .and_modify(Pattern::unpack);
-            }
-        }
         let related = self.related(patterns, &self.index);
         let covered_patterns = self.index.covered_patterns(&related);
         let mut overrides = self.index.overrides(&related, &covered_patterns);
@@ -126,12 +135,12 @@ impl BeliefFilter {
             }
         }
         let overridden = self.overrides.keys().cloned();
-        previous.into_keys().chain(overridden).collect()
+        Ok(previous.into_keys().chain(overridden).collect())
     }
 
-    /// Whether a tombstone has the id or the meaning of a pattern.
-    pub fn is_related(&self, id: &PatternId) -> bool {
-        self.related.contains_key(id)
+    /// Whether a tombstone or an erasure applies to a pattern, so that it has to stay whole.
+    pub fn needs_episodes(&self, id: &PatternId) -> bool {
+        self.related.contains_key(id) || self.citing_erased.contains(id)
     }
 
     /// Returns a pattern as readers of beliefs see it, or `None` if it is missing or hidden.
@@ -167,7 +176,7 @@ impl BeliefFilter {
     }
 
     /// Brings `citing_erased` up to date. An episode that was tested before is tested only against
-    /// the erased ones that are new.
+    /// the erased ones that are new. The sampled patterns that need a test stay in `unchecked`.
     fn find_erased(&mut self, patterns: &Snapshot) {
         let erased = self.index.erased();
         let checked = std::mem::replace(&mut self.checked, erased.clone());
@@ -181,15 +190,25 @@ impl BeliefFilter {
             let may_be_cited = !new.is_empty() && !is_redacted;
             let may_be_affected = |pattern: &Pattern| {
                 pattern.episode_count() == 0
-                    || may_be_cited && pattern.any_episode(|id| new.contains(&id))
+                    || may_be_cited
+                        && (!pattern.is_whole()
+                            || pattern.episodes.iter().any(|id| new.contains(id)))
             };
             let affected = patterns.values().filter(|pattern| may_be_affected(pattern));
             unchecked.extend(affected.map(|pattern| pattern.id.clone()));
             unchecked.append(&mut self.citing_erased);
         }
 
+        let may_hide_episodes = LazyCell::new(|| {
+            let redacted = self.redacted.clone().unwrap_or_default();
+            erased.binds_engines() || erased.since(&redacted).deleted_count() > 0
+        });
         for id in unchecked {
             match patterns.get(&id) {
+                Some(pattern) if !pattern.is_whole() => {
+                    self.unchecked.extend(may_hide_episodes.then(|| id.clone()));
+                    self.citing_erased.remove(&id)
+                }
                 Some(pattern)
                     if erased.affects(pattern) || erased.is_emptied_by_deletions(pattern) =>
                 {

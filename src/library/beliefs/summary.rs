@@ -1,7 +1,7 @@
 //! Summaries of beliefs, whose size does not depend on the number of episodes.
 //!
-//! A summary shares its members with the view of the space. When a member changes, only that member
-//! is compared with its earlier state, and continuations keep each member small.
+//! A summary shares its members with the view of the space, which has only a sample of each large
+//! pattern. `members.rs` asks the store about the other episodes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, btree_map};
@@ -9,15 +9,15 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use consilience_crdt::model::{EpisodeId, Part, Pattern, PatternId, Quote, Text};
-use itertools::{Either, Itertools};
+use consilience_crdt::model::{EpisodeId, Pattern, PatternId, Quote, Text, sample_size};
+use itertools::{Itertools, izip};
 
+use super::members::{EpisodeSource, Member, Origin, cited, count_episodes};
 use crate::platform::environment::{Limit, lowered};
 use crate::search::{WordIndex, Words, searchable_text};
 use crate::tombstone::Threshold;
+use crate::writer::Result;
 
-/// The most episodes in the pattern of a summary.
-const SAMPLE_SIZE: usize = 100;
 /// The most patterns in a [`WordIndex`], which is built again whenever a word changes.
 const WORD_INDEX_MAX: usize = 1024;
 
@@ -30,10 +30,10 @@ pub struct BeliefSummary {
     pub pattern: Pattern,
     /// The number of all episodes.
     pub episode_count: usize,
-    /// Large ones may be packed.
-    pub(crate) members: Vec<Arc<Pattern>>,
-    /// All episodes, if a member is packed and an application has asked for them.
-    unpacked: OnceLock<Vec<EpisodeId>>,
+    pub(crate) members: Vec<Member>,
+    /// The episodes that a member quotes, and that the belief cites.
+    quoted: BTreeSet<EpisodeId>,
+    pub(super) source: Arc<dyn EpisodeSource>,
 }
 
 /// The summaries of all beliefs in a space, returned by
@@ -80,28 +80,23 @@ impl BeliefSummary {
         self.pattern.episodes.iter()
     }
 
-    /// Iterates over all episodes in order of id. For a large belief, the first call decodes them
-    /// all. They then take about 70 bytes each, for as long as the summary exists.
-    pub fn episodes(&self) -> impl Iterator<Item = &EpisodeId> {
-        if self.members.iter().all(|member| member.is_whole()) {
-            return Either::Left(
-                self.members
-                    .iter()
-                    .map(|member| &member.episodes)
-                    .kmerge()
-                    .dedup(),
-            );
-        }
-        Either::Right(
-            self.unpacked
-                .get_or_init(|| self.stream_episodes().collect())
-                .iter(),
-        )
-    }
+    /// Returns all episodes.
+    ///
+    /// Those of a large belief are read from the store, so the result can be newer than the summary,
+    /// and is empty if the belief has since been removed. That read fails if the store is closed,
+    /// the space was dropped, or a member is damaged. It never returns only a part.
+    pub fn episodes(&self) -> Result<BTreeSet<EpisodeId>> {
+        let needs_store = self.members.iter().any(|member| !member.is_whole());
+        let is_read = |member: &&Member| needs_store && member.origin != Origin::Unsaved;
+        let (read, in_memory): (Vec<_>, Vec<_>) = self.members.iter().partition(is_read);
 
-    /// Like [`Self::episodes`], but decodes them one at a time.
-    pub(crate) fn stream_episodes(&self) -> impl Iterator<Item = EpisodeId> {
-        all_episodes(&self.members)
+        let in_memory = in_memory.iter().flat_map(|member| &member.episodes);
+        let mut episodes: BTreeSet<_> = in_memory.cloned().collect();
+        if needs_store {
+            let ids = read.iter().map(|member| &member.id).collect_vec();
+            episodes.append(&mut self.source.visible(&ids)?);
+        }
+        Ok(episodes)
     }
 
     /// Returns the text. Of a [quote](crate::Observation::quote), these are only the words.
@@ -110,87 +105,36 @@ impl BeliefSummary {
         Some(Quote::parse(text).map_or(text, |quote| quote.words))
     }
 
-    /// Returns `None` if there are no members. `earlier` is any other summary, ideally a similar
-    /// one.
-    pub(crate) fn new(
-        id: &PatternId,
-        members: Vec<Arc<Pattern>>,
-        earlier: Option<&Self>,
-    ) -> Option<Self> {
-        let mut parts: Vec<_> = members
-            .iter()
-            .map(|member| member.without_episodes())
-            .collect();
-        for part in &mut parts {
-            part.retain_quotes(|episode| cites(&members, episode));
-        }
-        let mut pattern = if parts.len() == 1 {
-            parts.pop()?
-        } else {
-            Pattern::combine(parts.iter())?
-        };
-        pattern.id = id.clone();
-        pattern.episodes = sample(&members, earlier)?;
+    /// Summarizes beliefs, given their ids and members. Skips those without members.
+    pub(crate) fn of_all(
+        beliefs: Vec<(PatternId, Vec<Member>)>,
+        source: &Arc<dyn EpisodeSource>,
+    ) -> Result<Vec<Arc<Self>>> {
+        let groups = beliefs.iter().map(|(_, all)| all.as_slice()).collect_vec();
+        let counts = count_episodes(&groups, &**source)?;
+        let quotes = groups.iter().map(|members| {
+            let quoted = members.iter().flat_map(|member| member.quoted_episodes());
+            (members.iter().map(|member| &**member), quoted.collect())
+        });
+        let quotes = cited(quotes, &**source)?;
 
-        let episode_count = match (&members[..], earlier) {
-            ([only], _) => only.episode_count(),
-            (_, Some(earlier)) if earlier.members.len() == members.len() => {
-                earlier.recount(&members)
-            }
-            _ => all_episodes(&members).count(),
+        let summarize = |((id, members), episode_count, quoted)| {
+            Some(Arc::new(Self {
+                pattern: combine(id, Vec::as_slice(&members), &quoted)?,
+                episode_count,
+                members,
+                quoted,
+                source: source.clone(),
+            }))
         };
-        debug_assert_eq!(pattern.episodes.len(), episode_count.min(SAMPLE_SIZE));
-        Some(Self {
-            pattern,
-            episode_count,
-            members,
-            unpacked: OnceLock::new(),
-        })
+        Ok(izip!(beliefs, counts, quotes)
+            .filter_map(summarize)
+            .collect())
     }
 
-    /// Counts the episodes after replacing each member with the one at its index in `new`.
-    fn recount(&self, new: &[Arc<Pattern>]) -> usize {
-        let mut count = self.episode_count;
-        for (index, (before, after)) in self.members.iter().zip(new).enumerate() {
-            if Arc::ptr_eq(before, after) {
-                continue;
-            }
-            let is_elsewhere = |episode: &EpisodeId| {
-                cites(&new[..index], episode.as_str())
-                    || cites(&self.members[index + 1..], episode.as_str())
-            };
-            let added = after.episodes_not_in(before);
-            count += added.iter().filter(|id| !is_elsewhere(id)).count();
-            if after.episode_count() < before.episode_count() + added.len() {
-                let removed = before.episodes_not_in(after);
-                count -= removed.iter().filter(|id| !is_elsewhere(id)).count();
-            }
-        }
-        count
-    }
-
-    pub(crate) fn cites(&self, episode: &str) -> bool {
-        cites(&self.members, episode)
-    }
-
-    /// The number of members that share an episode with an earlier one. Skips continuations.
-    pub(crate) fn overlapping_members(&self) -> usize {
-        let citations: usize = self
-            .members
-            .iter()
-            .map(|member| member.episode_count())
-            .sum();
-        if citations == self.episode_count {
-            return 0;
-        }
-
-        let mut first_parts = self.members.clone();
-        first_parts.retain(|member| Part::of_continuation(&member.id).is_none());
-        let overlaps = |(index, member): &(usize, &Arc<Pattern>)| {
-            let mut earlier = first_parts[..*index].iter();
-            earlier.any(|other| member.any_episode(|episode| other.cites(episode)))
-        };
-        first_parts.iter().enumerate().filter(overlaps).count()
+    /// Whether the text of a member is shown: it quotes no episode outside of the belief.
+    pub(crate) fn shows(&self, text: &Text) -> bool {
+        Quote::is_allowed(text, |episode| self.quoted.contains(episode))
     }
 }
 
@@ -244,7 +188,7 @@ impl BeliefSummaries {
 
         let mut words = Vec::with_capacity(members);
         for belief in self.iter() {
-            let is_shown = |text: &Text| Quote::is_allowed(text, |id| belief.cites(id));
+            let is_shown = |text: &Text| belief.shows(text);
             for member in &belief.members {
                 words.push((member.id.clone(), searchable_text(member, is_shown)));
             }
@@ -255,24 +199,31 @@ impl BeliefSummaries {
     /// Summarizes beliefs, given their ids and members. Reuses the summaries that are unchanged.
     pub(super) fn updated<'a>(
         &self,
-        beliefs: impl Iterator<Item = (&'a PatternId, Vec<Arc<Pattern>>)>,
-    ) -> Self {
-        let mut updated = Self::new(self.threshold);
+        beliefs: impl Iterator<Item = (&'a PatternId, Vec<Member>)>,
+        source: &Arc<dyn EpisodeSource>,
+    ) -> Result<Self> {
+        let address = |member: &Member| Arc::as_ptr(&member.pattern);
+        let mut summaries = Vec::new();
+        let mut changed = Vec::new();
         for (id, members) in beliefs {
-            let is_unchanged = |old: &BeliefSummary| {
-                old.members
-                    .iter()
-                    .map(Arc::as_ptr)
-                    .eq(members.iter().map(Arc::as_ptr))
-            };
-            let summary = match self.by_id.get(id) {
-                Some(old) if is_unchanged(old) => Some(old.clone()),
-                old => BeliefSummary::new(id, members, old.map(Arc::as_ref)).map(Arc::new),
-            };
-            let Some(summary) = summary else {
-                continue;
-            };
+            match self.by_id.get(id) {
+                Some(old)
+                    if old
+                        .members
+                        .iter()
+                        .map(address)
+                        .eq(members.iter().map(address)) =>
+                {
+                    summaries.push(old.clone());
+                }
+                _ => changed.push((id.clone(), members)),
+            }
+        }
+        summaries.extend(BeliefSummary::of_all(changed, source)?);
 
+        let mut updated = Self::new(self.threshold);
+        for summary in summaries {
+            let id = &summary.pattern.id;
             for member in summary.members.iter().filter(|member| member.id != *id) {
                 updated.by_member.insert(member.id.clone(), summary.clone());
             }
@@ -284,7 +235,7 @@ impl BeliefSummaries {
         {
             updated.word_index = self.word_index.clone();
         }
-        updated
+        Ok(updated)
     }
 }
 
@@ -297,52 +248,41 @@ impl<'a> IntoIterator for &'a BeliefSummaries {
     }
 }
 
-/// Returns the highest episodes of the members that were observed last.
-fn sample(
-    members: &[Arc<Pattern>],
-    earlier: Option<&BeliefSummary>,
-) -> Option<BTreeSet<EpisodeId>> {
-    let mut members = newest_first(members);
-    let newest = members.next()?;
-    if let Some(earlier) = earlier
-        && let Some(before) = newest_first(&earlier.members).next()
-        && before.episode_count() >= SAMPLE_SIZE
-        && let Some(added) = newest.added_to_highest(before, SAMPLE_SIZE)
-    {
-        earlier.pattern.prefetch_episodes();
-        let mut sample = earlier.pattern.episodes.clone();
-        sample.extend(added);
-        while sample.len() > SAMPLE_SIZE {
-            sample.pop_first();
-        }
-        return Some(sample);
+/// Combines the members into the pattern of a summary. Returns `None` if there are none.
+fn combine(id: PatternId, members: &[Member], quoted: &BTreeSet<EpisodeId>) -> Option<Pattern> {
+    let mut parts = members
+        .iter()
+        .map(|member| member.without_episodes())
+        .collect_vec();
+    for part in &mut parts {
+        part.retain_quotes(|episode| quoted.contains(episode));
     }
+    let mut pattern = if parts.len() == 1 {
+        parts.pop()?
+    } else {
+        Pattern::combine(parts.iter())?
+    };
+    pattern.id = id;
+    pattern.episodes = sample(members)?;
+    Some(pattern)
+}
+
+/// Returns the highest episodes of the members that were observed last.
+fn sample(members: &[Member]) -> Option<BTreeSet<EpisodeId>> {
+    let size = sample_size();
+    let mut members = members
+        .iter()
+        .sorted_by_key(|member| Reverse(member.observed_at));
 
     // Collecting is faster than inserting, and the first member usually fills the sample.
-    let mut sample: BTreeSet<_> = newest.episodes_descending().take(SAMPLE_SIZE).collect();
-    let mut others = members.flat_map(|member| member.episodes_descending());
-    while sample.len() < SAMPLE_SIZE
+    let newest = &members.next()?.episodes;
+    let highest = newest.iter().skip(newest.len().saturating_sub(size));
+    let mut sample: BTreeSet<_> = highest.cloned().collect();
+    let mut others = members.flat_map(|member| member.episodes.iter().rev());
+    while sample.len() < size
         && let Some(episode) = others.next()
     {
-        sample.insert(episode);
+        sample.insert(episode.clone());
     }
     Some(sample)
-}
-
-fn newest_first(members: &[Arc<Pattern>]) -> impl Iterator<Item = &Arc<Pattern>> {
-    members
-        .iter()
-        .sorted_by_key(|member| Reverse(member.observed_at))
-}
-
-fn all_episodes(members: &[Arc<Pattern>]) -> impl Iterator<Item = EpisodeId> {
-    members
-        .iter()
-        .map(|member| member.episodes_ascending())
-        .kmerge()
-        .dedup()
-}
-
-fn cites(members: &[Arc<Pattern>], episode: &str) -> bool {
-    members.iter().any(|member| member.cites(episode))
 }

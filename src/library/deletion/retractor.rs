@@ -172,6 +172,24 @@ impl Retractor {
         self.watched(space)?.sentinels.deleted()
     }
 
+    /// Whether `space` is known to cite no deleted episode, as of the start of the last read.
+    pub fn has_retracted_all(&self, space: &SpaceName) -> bool {
+        let Some((watched, deleted)) = self.watched(space).zip(self.deleted(space)) else {
+            return true;
+        };
+        matches!(watched.progress.try_lock().as_deref(),
+            Ok(Progress { deletions: Some(all), .. }) if all.are_applied(&deleted, &self.writer))
+    }
+
+    /// Returns how little a view may read of a large pattern. Redacting takes all of its episodes.
+    pub fn detail_for_view(&self, space: &SpaceName) -> Detail {
+        if self.has_retracted_all(space) {
+            Detail::Sample
+        } else {
+            Detail::Episodes
+        }
+    }
+
     /// Prepares the deletions in `new` for a reader of `space` who is at the cursor `since`.
     pub fn identify(&self, new: Erased, space: &SpaceName, since: Option<Cursor>) -> NewDeletions {
         match self.watched(space) {

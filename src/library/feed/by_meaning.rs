@@ -23,7 +23,7 @@ use super::matches::Matches;
 use super::remainders::{Assigned, Remainders};
 use super::run::{BATCH_SIZE, Report, Run};
 use super::series::Series;
-use crate::beliefs::{BeliefFilter, Groups};
+use crate::beliefs::{BeliefFilter, EpisodeSource, Groups, cited};
 use crate::platform::environment;
 use crate::similarity::Neighbor;
 use crate::store::Observation;
@@ -59,6 +59,7 @@ impl Run<'_> {
         let mut ignored = IgnoredFields::new();
         let own_replica = space.store.incarnations()?.replica;
         let storing = Arc::new(());
+        let source = space.episode_source();
         let (changes, has_new_meanings) = space.with_beliefs(|patterns, belief_cache| {
             let related = belief_cache.filter.related(patterns, tombstone_index);
             let mut assignments = Assignments {
@@ -85,13 +86,13 @@ impl Run<'_> {
             let new = assigned.filter(|id| !patterns.contains_key(*id));
             belief_cache.changed.extend(new.cloned());
 
-            let changes = assignments.changes(own_replica, &belief_cache.groups);
+            let changes = assignments.changes(own_replica, &belief_cache.groups, &*source)?;
             let mut written = changes.iter().map(Change::pattern);
             belief_cache.changed.extend(written.clone().cloned());
             let may_gain_meaning = |id| patterns.get(id).is_none_or(|old| old.embedding.is_none());
             let has_new_meanings = written.any(may_gain_meaning);
-            (changes, has_new_meanings)
-        })?;
+            Result::<_>::Ok((changes, has_new_meanings))
+        })??;
 
         // Readers hide a pattern that returns until its tombstone records the new evidence.
         let has_tombstone_updates = self.flush_tombstone_updates()?;
@@ -347,7 +348,12 @@ impl Assignments<'_> {
     }
 
     /// Diffs the observations against the stored patterns. `own` is this store's replica id.
-    fn changes(mut self, own: ReplicaId, groups: &Groups) -> Vec<Change> {
+    fn changes(
+        mut self,
+        own: ReplicaId,
+        groups: &Groups,
+        source: &dyn EpisodeSource,
+    ) -> Result<Vec<Change>> {
         let remainders = Remainders {
             patterns: self.patterns,
             filter: self.filter,
@@ -362,8 +368,19 @@ impl Assignments<'_> {
             .keys()
             .map(|id| Part::of(id).series)
             .collect();
+        let queries = self.by_pattern.iter().map(|(id, new)| {
+            let mut sought = new.episodes.clone();
+            sought.extend(
+                self.patterns
+                    .get(id)
+                    .map_or_default(|stored| stored.quoted_episodes()),
+            );
+            (Series::find(self.patterns, id).parts(), sought)
+        });
+        let cited = cited(queries, source)?;
+
         let mut changes = Vec::new();
-        for (id, mut new) in self.by_pattern {
+        for ((id, mut new), cited) in self.by_pattern.into_iter().zip(cited) {
             let stored = self.patterns.get(&id);
             let reported_embedding = new.embedding();
             let embedding = stored
@@ -372,7 +389,7 @@ impl Assignments<'_> {
             let series = Series::find(self.patterns, &id);
             let had_episodes = !new.episodes.is_empty();
             new.episodes.retain(|episode| {
-                !series.cites(episode.as_str())
+                !cited.contains(episode)
                     && !self.tombstone_index.is_retracted(episode, &id, embedding)
             });
             // A deletion may have undone this pattern, and would do so after every report.
@@ -404,7 +421,7 @@ impl Assignments<'_> {
                 }
                 new.weight = new.weight.max(old.map(|old| old.weight));
                 if stored.embedding.is_some() {
-                    let is_cited = |id: &str| series.cites(id);
+                    let is_cited = |id: &str| cited.contains(id);
                     let text = stored
                         .texts()
                         .find(|text| Quote::is_allowed(text, is_cited));
@@ -428,7 +445,7 @@ impl Assignments<'_> {
             });
             changes.extend(divided.into_iter().map(Change::Observe));
         }
-        changes
+        Ok(changes)
     }
 }
 

@@ -243,14 +243,14 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
         cache.is_stale = true;
     }
 
-    /// Frees all that the next call can load again, except what is in use: see [`Feed::release`].
-    /// Frees nothing while a report is unsaved.
-    pub(crate) fn release(&self, is_recent: impl Fn(SystemTime) -> bool) {
+    /// Frees all that the next call can load again, and returns whether that has succeeded. It
+    /// fails while a report is unsaved, or the feed is in use.
+    pub(crate) fn release(&self) -> bool {
         let Ok(mut cache) = self.cache.try_lock() else {
-            return;
+            return false;
         };
         if !cache.unsaved.is_empty() {
-            return;
+            return false;
         }
         let stored = mem::replace(&mut cache.stored, Stored::Withheld);
         let converted = mem::take(&mut cache.converted);
@@ -258,7 +258,7 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
         drop(cache);
 
         drop((stored, converted));
-        self.feed.release(is_recent);
+        self.feed.release()
     }
 
     /// Does the writes that passive reads leave undone. Returns whether none remains, so that only
@@ -383,6 +383,13 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
             cache.last_observed = cache.last_observed.max(belief.last_observed());
             converted.extend(value);
         };
+        let with_unsaved = |stored: &BeliefSummaries, unsaved| {
+            let source = self.reader.spaces.patterns.episode_source();
+            overlay_summaries(stored, unsaved, &source).unwrap_or_else(|error| {
+                tracing::warn!(space, %error, "cannot read the episodes; hiding unsaved patterns");
+                stored.iter().cloned().collect()
+            })
+        };
         match (&stored, &self.convert) {
             (Stored::Whole(beliefs), Convert::Whole(convert)) => {
                 for belief in overlay(beliefs, unsaved) {
@@ -390,12 +397,12 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
                 }
             }
             (Stored::Summaries(summaries), Convert::Summary(convert)) => {
-                for belief in overlay_summaries(summaries, unsaved) {
+                for belief in with_unsaved(summaries, unsaved) {
                     add(&belief.pattern, convert(&belief));
                 }
             }
             (Stored::Summaries(summaries), Convert::Shared(convert)) => {
-                for belief in overlay_summaries(summaries, unsaved) {
+                for belief in with_unsaved(summaries, unsaved) {
                     add(&belief.pattern, convert(&belief));
                 }
             }

@@ -1,9 +1,8 @@
 //! [`Feed`]: the handle through which an engine reports.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::{Arc, Mutex, Once};
-use std::time::SystemTime;
-use std::{fmt, mem};
 
 use consilience_crdt::model::SpaceName;
 
@@ -249,17 +248,16 @@ impl Feed {
     }
 
     /// Frees what the feed keeps between reports, and the views of its spaces. The next report
-    /// loads them as it would after a restart. Leaves what is locked, and the views that the
-    /// application has read at a time that `is_recent`.
-    pub(super) fn release(&self, is_recent: impl Fn(SystemTime) -> bool) {
-        let state = self
-            .state
-            .try_lock()
-            .map(|mut state| mem::take(&mut *state));
-        drop(state);
-        if self.spaces.patterns.release_view(&is_recent) {
-            self.spaces.tombstones.release_view(&is_recent);
-        }
+    /// loads them as it would after a restart. Returns `false` if any of them is in use.
+    pub(super) fn release(&self) -> bool {
+        let Ok(mut state) = self.state.try_lock() else {
+            return false;
+        };
+        *state = State {
+            generation: state.generation,
+            ..State::default()
+        };
+        self.spaces.patterns.release_view()
     }
 
     /// Logs a warning, once, if the threshold `in_use` is not the configured default.

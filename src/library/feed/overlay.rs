@@ -1,18 +1,24 @@
 //! Combines the patterns of a report that could not be stored with the stored beliefs.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use consilience_crdt::model::{EpisodeId, Pattern, PatternId};
 
-use crate::beliefs::{BeliefSummaries, BeliefSummary, Beliefs, Groups};
+use crate::beliefs::{
+    BeliefSummaries, BeliefSummary, Beliefs, EpisodeSource, Groups, Member, Origin, cited,
+};
 use crate::tombstone::Threshold;
+use crate::writer::Result;
 
 /// Returns the stored beliefs in order of id, with the unsaved patterns that cite new episodes.
 /// Each of those joins the belief with the same id or meaning, or else forms a new one.
-pub fn overlay(stored: &Beliefs, unsaved: Vec<Pattern>) -> Vec<Arc<Pattern>> {
+pub fn overlay(stored: &Beliefs, mut unsaved: Vec<Pattern>) -> Vec<Arc<Pattern>> {
     let patterns = || stored.iter().map(|belief| &belief.pattern);
-    let unsaved = with_new_episodes(unsaved, patterns());
+    let sought = episodes_of(&unsaved);
+    let known = patterns().flat_map(|pattern| sought.intersection(&pattern.episodes));
+    let known: BTreeSet<_> = known.cloned().collect();
+    unsaved.retain(|pattern| !pattern.episodes.is_subset(&known));
     if unsaved.is_empty() {
         return patterns().cloned().collect();
     }
@@ -34,14 +40,20 @@ pub fn overlay(stored: &Beliefs, unsaved: Vec<Pattern>) -> Vec<Arc<Pattern>> {
     combined.map(Arc::new).collect()
 }
 
-/// Like [`overlay`], for summaries. Their members stay packed.
+/// Like [`overlay`], for summaries.
 pub fn overlay_summaries(
     stored: &BeliefSummaries,
-    unsaved: Vec<Pattern>,
-) -> Vec<Arc<BeliefSummary>> {
-    let unsaved = with_new_episodes(unsaved, stored.iter().flat_map(|belief| &belief.members));
+    mut unsaved: Vec<Pattern>,
+    source: &Arc<dyn EpisodeSource>,
+) -> Result<Vec<Arc<BeliefSummary>>> {
+    if !unsaved.is_empty() {
+        let members = stored.iter().flat_map(|belief| &belief.members);
+        let query = (members.map(|member| &**member), episodes_of(&unsaved));
+        let known = cited([query], &**source)?.swap_remove(0);
+        unsaved.retain(|pattern| !pattern.episodes.is_subset(&known));
+    }
     if unsaved.is_empty() {
-        return stored.iter().cloned().collect();
+        return Ok(stored.iter().cloned().collect());
     }
 
     let beliefs = stored.iter().map(|belief| &belief.pattern);
@@ -51,33 +63,30 @@ pub fn overlay_summaries(
         |id| Some(&stored.get(id)?.pattern),
         stored.threshold,
     );
-    let summarize = |(id, added): (PatternId, Vec<&Pattern>)| {
+    let mut summaries = Vec::new();
+    let mut changed = Vec::new();
+    for (id, added) in assigned {
         let old = stored.get(id.as_str());
         if added.is_empty() {
-            return old.cloned();
+            summaries.extend(old.cloned());
+            continue;
         }
         let mut members = old.map_or_default(|old| old.members.clone());
-        members.extend(added.into_iter().cloned().map(Arc::new));
-        BeliefSummary::new(&id, members, None).map(Arc::new)
-    };
-    assigned.into_iter().filter_map(summarize).collect()
+        members.extend(added.into_iter().map(|pattern| Member {
+            pattern: Arc::new(pattern.clone()),
+            origin: Origin::Unsaved,
+        }));
+        changed.push((id, members));
+    }
+
+    summaries.extend(BeliefSummary::of_all(changed, source)?);
+    summaries.sort_by(|a, b| a.id().cmp(b.id()));
+    Ok(summaries)
 }
 
-/// Keeps the unsaved patterns that have an episode which no stored pattern cites.
-fn with_new_episodes<'a>(
-    mut unsaved: Vec<Pattern>,
-    stored: impl Iterator<Item = &'a Arc<Pattern>>,
-) -> Vec<Pattern> {
-    let episodes = unsaved.iter().flat_map(|pattern| &pattern.episodes);
-    let mut new: HashSet<EpisodeId> = episodes.cloned().collect();
-    let mut cited = stored.flat_map(|pattern| pattern.episodes_ascending());
-    while !new.is_empty()
-        && let Some(episode) = cited.next()
-    {
-        new.remove(&episode);
-    }
-    unsaved.retain(|pattern| pattern.episodes.iter().any(|id| new.contains(id)));
-    unsaved
+fn episodes_of(patterns: &[Pattern]) -> BTreeSet<EpisodeId> {
+    let episodes = patterns.iter().flat_map(|pattern| &pattern.episodes);
+    episodes.cloned().collect()
 }
 
 /// Returns the ids of all stored and new beliefs, each with the unsaved patterns that join it.

@@ -46,15 +46,9 @@ impl<'a> Series<'a> {
         }
     }
 
-    fn parts(&self) -> impl DoubleEndedIterator<Item = &'a Pattern> {
-        self.first
-            .into_iter()
-            .chain(self.continuations.iter().copied())
-    }
-
-    /// Whether any of the patterns cites `episode`.
-    pub fn cites(&self, episode: &str) -> bool {
-        self.parts().rev().any(|pattern| pattern.cites(episode))
+    /// Iterates over the patterns, which may be sampled.
+    pub fn parts(&self) -> impl DoubleEndedIterator<Item = &'a Pattern> + use<'a> {
+        self.first.into_iter().chain(self.continuations.clone())
     }
 
     /// Returns the newest opinion of a replica on any of the patterns.

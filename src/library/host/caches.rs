@@ -1,21 +1,29 @@
-//! What a tenant keeps in memory, and its release while the tenant is idle.
+//! What a tenant keeps in memory, and the budget that all tenants of a host share for that.
 //!
-//! Only what the next call can load again is released. The state of the retractor stays, because
-//! reads would show deleted episodes without it.
+//! Once the budget is exceeded, the tenants that were used least recently are **evicted**. Only
+//! what the next call can load again is released. An unsaved report stays, and so does the state of
+//! the retractor, because reads would show deleted episodes without it.
 
+use std::collections::{BTreeMap, HashMap};
 use std::mem;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime};
+
+use consilience_crdt::model::SpaceName;
 
 use crate::beliefs::BeliefSummary;
 use crate::feed::CachedFeed;
-use crate::platform::environment;
+use crate::platform::environment::{Limit, lowered};
 use crate::store::Space;
 use crate::tombstone::TombstoneIndex;
 use crate::writer::lock;
 
-/// A tenant is idle after this long without a call. Engram reports every five minutes by default.
-pub const IDLE_TIME: Duration = Duration::from_mins(30);
+/// Holds about 150 tenants with 20 beliefs of 768 dimensions each.
+const BUDGET_BYTES: usize = 64 * 1024 * 1024;
+/// This many tenants fit whatever their size. Clustering a very large tenant again takes seconds,
+/// so it must not be evicted whenever another tenant is used.
+const TENANTS_MIN: usize = 8;
+/// No more tenants stay loaded, which also covers what the estimate of a small one leaves out.
+const TENANTS_MAX: usize = 1024;
 
 pub struct Caches {
     /// A passive handle to a space that may not exist.
@@ -23,8 +31,6 @@ pub struct Caches {
     pub feed: CachedFeed<Arc<BeliefSummary>>,
     /// Held during a report.
     pub tombstones: Mutex<TombstoneIndex>,
-    /// The time of the server's last call. `None` if the caches were released since.
-    used_at: Mutex<Option<SystemTime>>,
 }
 
 impl Caches {
@@ -33,37 +39,90 @@ impl Caches {
             space,
             feed,
             tombstones: Mutex::default(),
-            used_at: Mutex::new(Some(environment::now())),
         }
     }
 
-    /// Records a call of the server, which keeps the tenant from being idle.
-    pub fn touch(&self) -> &Self {
-        *lock(&self.used_at) = Some(environment::now());
-        self
-    }
-
-    /// Releases the caches if the tenant has had no call for `idle_time`. Returns whether it has
-    /// only now become idle. Never waits for a call.
-    ///
-    /// What is in use stays until the next attempt, and so does what background work has loaded.
-    pub fn release_if_idle(&self, idle_time: Duration) -> bool {
-        let now = environment::now();
-        // A clock that is set back must not keep a tenant in memory.
-        let is_recent = |time: SystemTime| {
-            let distance = now.duration_since(time);
-            distance.unwrap_or_else(|ahead| ahead.duration()) < idle_time
-        };
-        let mut used_at = lock(&self.used_at);
-        if used_at.is_some_and(is_recent) {
+    /// Releases the caches, and returns whether that has succeeded. Never waits for a call.
+    pub fn release(&self) -> bool {
+        let Ok(mut tombstones) = self.tombstones.try_lock() else {
             return false;
-        }
-        let was_active = used_at.take().is_some();
-        drop(used_at);
+        };
+        drop(mem::take(&mut *tombstones));
+        self.feed.release()
+    }
 
-        let tombstones = self.tombstones.try_lock();
-        drop(tombstones.map(|mut index| mem::take(&mut *index)));
-        self.feed.release(is_recent);
-        was_active
+    /// Returns about how many bytes the caches take, or `None` if they are in use.
+    fn size(&self) -> Option<usize> {
+        Some(self.space.view_size()? + self.space.tombstone_space().view_size()?)
+    }
+}
+
+/// The tenants whose caches may be loaded.
+pub struct Budget {
+    bytes: usize,
+    loaded: Mutex<Loaded>,
+}
+
+#[derive(Default)]
+struct Loaded {
+    /// Each tenant with the bytes that it is charged, by the number of its last use.
+    by_use: BTreeMap<u64, (Arc<Caches>, usize)>,
+    last_use: HashMap<SpaceName, u64>,
+    uses: u64,
+    total: usize,
+}
+
+impl Budget {
+    pub fn new() -> Self {
+        Self {
+            bytes: lowered(Limit::TenantCaches).unwrap_or(BUDGET_BYTES),
+            loaded: Mutex::default(),
+        }
+    }
+
+    /// Records that a tenant has just been used, and evicts others if its caches need the room.
+    pub fn charge(&self, tenant: &Arc<Caches>) {
+        let bounded = |size: usize| size.clamp(self.bytes / TENANTS_MAX, self.bytes / TENANTS_MIN);
+        let size = tenant.size();
+
+        let mut loaded = lock(&self.loaded);
+        let earlier = loaded.remove(&tenant.space.name);
+        loaded.push(tenant.clone(), bounded(size.or(earlier).unwrap_or(0)));
+        let mut evicted = Vec::new();
+        while loaded.total > self.bytes {
+            evicted.extend(loaded.pop_oldest());
+        }
+        drop(loaded);
+
+        for (tenant, size) in evicted {
+            if !tenant.release() {
+                let mut loaded = lock(&self.loaded);
+                loaded.remove(&tenant.space.name);
+                loaded.push(tenant, size);
+            }
+        }
+    }
+}
+
+impl Loaded {
+    fn push(&mut self, tenant: Arc<Caches>, size: usize) {
+        self.uses += 1;
+        self.total += size;
+        self.last_use.insert(tenant.space.name.clone(), self.uses);
+        self.by_use.insert(self.uses, (tenant, size));
+    }
+
+    /// Returns what the tenant was charged.
+    fn remove(&mut self, name: &SpaceName) -> Option<usize> {
+        let (_, size) = self.by_use.remove(&self.last_use.remove(name)?)?;
+        self.total -= size;
+        Some(size)
+    }
+
+    fn pop_oldest(&mut self) -> Option<(Arc<Caches>, usize)> {
+        let (_, (tenant, size)) = self.by_use.pop_first()?;
+        self.last_use.remove(&tenant.space.name);
+        self.total -= size;
+        Some((tenant, size))
     }
 }

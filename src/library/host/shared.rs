@@ -1,7 +1,6 @@
 //! The state that all tenants of a host share, and the thread that writes on behalf of their reads.
 //!
-//! That thread visits only the tenants that have changed, and those whose writes have failed. Once
-//! a minute, another one releases the caches of idle tenants.
+//! That thread visits only the tenants that have changed, and those whose writes have failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -10,9 +9,8 @@ use std::time::{Duration, Instant};
 
 use consilience_crdt::model::SpaceName;
 
-use super::caches::{Caches, IDLE_TIME};
+use super::caches::{Budget, Caches};
 use super::worker::Worker;
-use crate::platform::release_free_memory;
 use crate::store::{ChangedSpaces, Store};
 use crate::tombstone::Threshold;
 use crate::writer::{Error, ErrorKind, Result, lock};
@@ -22,17 +20,15 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The pause is this multiple of the time that a round took, because failed writes are expensive.
 const PAUSE_FACTOR: u32 = 4;
-/// The pause between two searches for idle tenants.
-const RELEASE_INTERVAL: Duration = Duration::from_secs(60);
 
 pub struct Shared {
     pub quotes_episodes: bool,
     pub default_threshold: Option<Threshold>,
+    pub budget: Budget,
     feeds: Arc<Mutex<Feeds>>,
     /// Each write of a tenant holds this lock for reading.
     accepts_writes: Arc<RwLock<bool>>,
     _upkeep: Worker,
-    _releases: Worker,
 }
 
 #[derive(Default)]
@@ -79,34 +75,23 @@ impl Shared {
             (PAUSE_FACTOR * start.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX)
         };
 
-        let all = feeds.clone();
-        let release = move || {
-            release_idle(&all);
-            RELEASE_INTERVAL
-        };
-
         Ok(Self {
             quotes_episodes,
             default_threshold,
+            budget: Budget::new(),
             feeds,
             accepts_writes,
             _upkeep: Worker::start("consilience-upkeep", PAUSE_MIN, catch_up)?,
-            _releases: Worker::start("consilience-release", RELEASE_INTERVAL, release)?,
         })
     }
 
-    /// From now on, retracts the tenant's deleted episodes, retries its failed reports, and releases
-    /// its caches when it is idle.
+    /// From now on, retracts the tenant's deleted episodes, and retries its failed reports.
     pub fn keep_up(&self, tenant: Arc<Caches>) {
+        // The monitor may load the tenant before any call does.
+        self.budget.charge(&tenant);
         let space = tenant.space.name.clone();
         lock(&self.feeds).by_space.insert(space.clone(), tenant);
         self.visit_soon(&space);
-    }
-
-    /// Does now what the background thread does once a minute.
-    #[cfg(feature = "internals")]
-    pub fn release_idle(&self) {
-        release_idle(&self.feeds);
     }
 
     /// Has the next round visit a space. Call this after a write, which may have failed.
@@ -132,16 +117,5 @@ impl Shared {
             .accepts_writes
             .write()
             .unwrap_or_else(PoisonError::into_inner) = false;
-    }
-}
-
-fn release_idle(feeds: &Mutex<Feeds>) {
-    let tenants: Vec<_> = lock(feeds).by_space.values().cloned().collect();
-    let mut has_released = false;
-    for tenant in tenants {
-        has_released |= tenant.release_if_idle(IDLE_TIME);
-    }
-    if has_released {
-        release_free_memory();
     }
 }

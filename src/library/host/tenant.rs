@@ -39,9 +39,10 @@ const SUFFIX_DIGITS: usize = 8;
 /// A deleted episode is hidden as soon as its deletion has arrived. After the erasure of its space
 /// on another node, a tenant has no beliefs until a background thread has applied that.
 ///
-/// After half an hour without a call, a tenant releases its beliefs from memory, unless a report
-/// is unsaved. The next call loads them from the disk, and **lists no beliefs if that fails.** Until
-/// then, the metrics keep their last counts of its beliefs and conflicts.
+/// The tenants of a host share 64 MB of memory for their beliefs. One that has not been used for
+/// long is evicted, unless a report is unsaved. The next call loads its beliefs from the disk, and
+/// **lists none if that fails.** Until then, the metrics keep their last counts of its beliefs and
+/// conflicts.
 ///
 /// A tenant that was dropped from this node has no beliefs, and ignores reports and deletions
 /// until it is added again. Clones are cheap.
@@ -103,7 +104,7 @@ impl Tenant {
     /// If the store cannot be read, this logs and counts the error, and returns the last result
     /// that is still in memory.
     pub fn beliefs(&self) -> Arc<[Arc<BeliefSummary>]> {
-        self.caches.touch().feed.current().beliefs
+        self.using(|caches| caches.feed.current().beliefs)
     }
 
     /// Returns the one of [`beliefs`](Self::beliefs) that has this id, or had it before a merge.
@@ -121,7 +122,7 @@ impl Tenant {
 
     /// Returns the time of the latest report: see [`crate::FeedSnapshot::updated_at`].
     pub fn updated_at(&self) -> SystemTime {
-        self.caches.touch().feed.current().updated_at
+        self.using(|caches| caches.feed.current().updated_at)
     }
 
     /// Returns up to `limit` beliefs that match the words of `text`, best first. Without
@@ -209,17 +210,23 @@ impl Tenant {
         self.caches.feed.catch_up();
     }
 
-    /// Releases the caches as if the tenant were idle.
+    /// Evicts the tenant.
     #[cfg(feature = "internals")]
     #[doc(hidden)]
     pub fn release(&self) {
-        self.caches.release_if_idle(std::time::Duration::ZERO);
+        self.caches.release();
+    }
+
+    /// Runs `call`, and then charges what it has loaded to the budget of the host.
+    fn using<T>(&self, call: impl FnOnce(&Caches) -> T) -> T {
+        let result = call(&self.caches);
+        self.shared.budget.charge(&self.caches);
+        result
     }
 
     /// Runs a write, and leaves the rest to the upkeep if it fails.
     fn write<T>(&self, write: impl FnOnce() -> Result<T>) -> Result<T> {
-        self.caches.touch();
-        let result = self.shared.write(write);
+        let result = self.using(|_| self.shared.write(write));
         self.shared.visit_soon(&self.caches.space.name);
         result
     }
@@ -268,9 +275,9 @@ impl Tenant {
     /// Runs `read`, and logs and counts a failure of the store. Returns the default value if the
     /// space is missing or dropped.
     fn read<T: Default>(&self, read: impl FnOnce(&Space) -> Result<T>) -> Result<T> {
-        let space = &self.caches.touch().space;
+        let space = &self.caches.space;
         let result = match space.exists() {
-            Ok(true) => unless_dropped(read(space)),
+            Ok(true) => unless_dropped(self.using(|_| read(space))),
             missing => missing.map(|_| None),
         };
         if let Err(error) = &result

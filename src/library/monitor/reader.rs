@@ -70,8 +70,7 @@ impl BeliefCounts {
         let beliefs = space.summaries()?;
         let current = Arc::downgrade(&beliefs);
         if !self.counted_in.ptr_eq(&current) {
-            self.beliefs = beliefs.len();
-            self.overlaps = space.inspect().overlaps()?;
+            (self.beliefs, self.overlaps) = space.count_beliefs()?;
             self.counted_in = current;
         }
         self.checked_at = Some(Instant::now());
@@ -242,7 +241,10 @@ impl Reader {
                 if !space.exists()? {
                     return self.store.check_not_dropping(name).map(|()| false);
                 }
-                if space.is_released() {
+                if let Some(released) = space.released() {
+                    if let Some(last) = released.counts {
+                        (counts.beliefs, counts.overlaps) = last;
+                    }
                     // The last counts stay until the tenant is used again, unless it was erased.
                     if space.is_empty()? {
                         (counts.beliefs, counts.overlaps) = Default::default();

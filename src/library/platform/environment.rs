@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 #[cfg(feature = "internals")]
-use consilience_crdt::model::PackingLimits;
+use consilience_crdt::model::SampleLimits;
 
 /// A size that tests lower, so that little data reaches the code for large stores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -18,12 +18,12 @@ pub enum Limit {
     LogFile,
     /// The bytes of memory from which a pattern is divided into blocks.
     SmallPattern,
-    /// The bytes after which a block is split.
+    /// The pairs after which a block is sealed, and the records above which a row is split.
     Block,
-    /// The episodes above which a pattern is packed in memory, and has none in the search index.
+    /// The episodes above which a pattern is sampled in memory, and has none in the search index.
     LargePattern,
-    /// The packed episodes above which a chunk of them is split.
-    PackedChunk,
+    /// The episodes in the sample of a belief.
+    Sample,
     /// The episodes after which a feed starts a continuation.
     Continuation,
     /// The bytes of large patterns above which closing does not copy the index.
@@ -38,6 +38,8 @@ pub enum Limit {
     WordIndex,
     /// The bytes of memory that the search indexes share.
     SearchIndexes,
+    /// The bytes of memory that the tenants of a host share.
+    TenantCaches,
 }
 
 /// A simulation's replacement for the real world. `None` keeps the real value.
@@ -105,14 +107,14 @@ pub(crate) fn current() -> Option<Arc<dyn Environment>> {
 /// Replaces the environment of this thread until the next call.
 #[cfg(feature = "internals")]
 pub fn enter(environment: Arc<dyn Environment>) {
-    let default = PackingLimits::DEFAULT;
+    let default = SampleLimits::DEFAULT;
     let limit = |limit, default| environment.limit(limit).unwrap_or(default);
-    let packing = PackingLimits {
+    let sampling = SampleLimits {
         large_pattern: limit(Limit::LargePattern, default.large_pattern),
-        chunk: limit(Limit::PackedChunk, default.chunk),
+        sample: limit(Limit::Sample, default.sample),
     };
 
-    packing.enter();
+    sampling.enter();
     CURRENT.set(Some(environment));
 }
 

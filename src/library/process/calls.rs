@@ -34,13 +34,13 @@ use crate::deletion::{self, EngineWrites, Shows, SpaceErasure};
 use crate::erasure::{self, Erasure, Progress, Review};
 use crate::search::{PatternSelection, SearchHit};
 use crate::writer::{
-    Changes, Cursor, Damage, DumpChanges, DumpStart, Latencies, Loss, Page, PastChange, ReadMode,
-    Reported, Result, Writes,
+    Changes, CitationQuery, Cursor, Damage, DumpChanges, DumpStart, Latencies, Loss, Page,
+    PastChange, ReadMode, Reported, Result, Writes,
 };
 
 /// The version of the encoding of all calls and results. A test in `calls/encoding.rs` fails if
 /// the encoding changes while this number does not.
-pub const VERSION: u32 = 7;
+pub const VERSION: u32 = 8;
 
 /// A call whose result has the type `T`.
 pub struct Request<T> {
@@ -161,6 +161,22 @@ calls! {
     page = Page(space: SpaceName, from: Key)
         -> Page<Pattern>, Read, SHORT, encode_fields, content(space)
         => writer.page(&space, from)?;
+    /// Like `get`, but may return only a sample of the episodes.
+    get_sampled = GetSampled(space: SpaceName, id: PatternId)
+        -> Option<Pattern>, Read, SHORT, encode_fields, content(space)
+        => writer.get_with(&space, &id, local.retractor.detail_for_view(&space))?;
+    /// Like `page`, but may return only samples of the episodes.
+    sampled_page = SampledPage(space: SpaceName, from: Key)
+        -> Page<Pattern>, Read, SHORT, encode_fields, content(space)
+        => writer.page_with(&space, from, local.retractor.detail_for_view(&space))?;
+    /// Returns the number of distinct episodes in each group of patterns.
+    count_episodes = CountEpisodes(space: SpaceName, groups: Vec<Vec<PatternId>>)
+        -> Vec<usize>, Read, SHORT, encode, ids(space)
+        => writer.count_episodes(&space, &groups)?;
+    /// For each query, returns those of its episodes that any of its patterns cites.
+    cited = Cited(space: SpaceName, queries: Vec<CitationQuery>)
+        -> Vec<BTreeSet<EpisodeId>>, Read, LONG, encode, ids(space)
+        => writer.cited(&space, queries.iter().map(|(ids, sought)| (&**ids, sought)))?;
     citing = Citing(space: SpaceName, episode: EpisodeId)
         -> Vec<PatternId>, Read, LONG, encode, ids(space)
         => search.citing(&space, &[episode].into())?;

@@ -23,14 +23,11 @@ use consilience_crdt::replica::{Position, Record};
 use crdts::CmRDT;
 
 use super::binding::{Binder, Binding};
-use super::blocks::{PatternRows, repair_torn_patterns};
+use super::blocks::{Context, Interrupted, PatternRows, Rows, has_table, repair_torn_rows};
 use super::continuity::check_continuity;
-use super::deltas;
 use super::drops::{self, CompactedDrops, DroppedSpace, Drops};
 use super::index::checkpoint::Checkpoint;
-use super::index::rows::{
-    self, DROPS, Events, HAS_BLOCKS, Kind, POSITION, actor_of, damaged, events_key,
-};
+use super::index::rows::{self, DROPS, Events, Kind, POSITION, actor_of, damaged, events_key};
 use super::index::{Batch, Index, Update, Visit, scan_kind, split_off_restorations};
 use super::log::files::Files;
 use super::log::overlap::mixed_files;
@@ -41,7 +38,7 @@ use super::rebuild::Rebuild;
 use super::sharing::copy_error;
 use super::starts::{StartRecord, StartRecords};
 use super::strays::remove_earlier_files;
-use super::upgrade::log_start;
+use super::upgrade::{deltas, log_start, sorted_blocks};
 use crate::platform::environment::{self, Limit};
 use crate::spaces::{STORED_SPACES_MAX, STORED_SPACES_WARNING};
 
@@ -98,8 +95,6 @@ pub struct Disk {
     staged_events: BTreeMap<Vec<u8>, Events>,
     /// The staged position of the index, which every record advances.
     staged_position: Option<Position>,
-    /// Whether any pattern may have blocks, in the index or staged.
-    pub(super) has_blocks: bool,
     binder: Binder,
     /// Why the index must be rebuilt, if it must.
     index_failure: Option<io::Error>,
@@ -133,6 +128,8 @@ pub(super) struct Space {
     pub is_changed: bool,
     /// Whether a log record is unreadable, in which case the log cannot serve events.
     pub is_damaged: bool,
+    /// Whether the space may have a table of episodes, once a write has needed to know.
+    has_table: Option<bool>,
 }
 
 impl Space {
@@ -147,6 +144,7 @@ impl Space {
             is_merging: false,
             is_changed: false,
             is_damaged: false,
+            has_table: None,
         }
     }
 
@@ -189,13 +187,16 @@ impl Disk {
     }
 
     /// Like [`Disk::open`], but fails instead of clearing an index that was not built from this
-    /// log.
+    /// log, or converting one.
     pub fn open_matching(files: Arc<dyn Files>, index: Arc<dyn Index>) -> io::Result<Self> {
         let log = Log::inspect(files.clone())?;
         log.check_no_overlap()?;
         let binding = Binding::check(&*index, &*files)?;
         if !binding.matches() || !log.earlier_files()?.is_empty() {
             return Err(damaged("built from a different log"));
+        }
+        if !rows::has_current_layout(index.get(POSITION)?) {
+            return Err(damaged("it has to be converted"));
         }
 
         Self::open_checked(log, files, index, &binding)
@@ -236,7 +237,6 @@ impl Disk {
             staged_bytes: 0,
             staged_events: BTreeMap::new(),
             staged_position: None,
-            has_blocks: false,
             binder: Binder::new(binding),
             index_failure: None,
             write_failure: None,
@@ -273,7 +273,7 @@ impl Disk {
         disk.log.truncate_torn_tail(position.unwrap_or(0))?;
         if let Some(position) = position.filter(|at| disk.is_in_log(*at)) {
             let loaded = disk.load(Some(position));
-            let Err(error) = loaded.and_then(|()| disk.repair_torn_patterns(position)) else {
+            let Err(error) = loaded.and_then(|()| disk.recover_episodes(position, binding)) else {
                 return Ok(disk);
             };
             disk.check_log_reads()?;
@@ -304,13 +304,26 @@ impl Disk {
         Err(error)
     }
 
-    fn repair_torn_patterns(&self, position: Position) -> io::Result<()> {
+    /// Converts the rows of episodes if they have an earlier layout, and repairs those that a crash
+    /// has torn.
+    fn recover_episodes(&self, position: Position, binding: &Binding) -> io::Result<()> {
         // A checkpoint is written atomically.
-        if self.is_fast_path() || !self.has_blocks {
+        if self.is_fast_path() {
             return Ok(());
         }
+
+        let index = &*self.reader.index;
+        let end = match binding {
+            Binding::Matches(active) => active.end,
+            Binding::Differs(_) | Binding::Unknown => self.log.end(),
+        };
         let spaces = self.spaces().collect();
-        repair_torn_patterns(&*self.reader.index, &self.log, position, &spaces)
+        let interrupted = Interrupted::find(index, &self.log, position..end, &spaces)?;
+        if rows::has_current_layout(index.get(POSITION)?) {
+            repair_torn_rows(index, &self.log, &interrupted, &spaces)
+        } else {
+            sorted_blocks::convert(index, &self.log, position, &interrupted, &spaces)
+        }
     }
 
     fn is_in_log(&self, position: Position) -> bool {
@@ -323,7 +336,6 @@ impl Disk {
         self.spaces.clear();
         self.numbers.clear();
         self.unindexed = 0;
-        self.has_blocks = self.reader.index.get(HAS_BLOCKS)?.is_some();
 
         let index = &self.reader.index;
         let spaces = &mut self.spaces;
@@ -715,7 +727,7 @@ impl Disk {
             self.stage(key, Some(encode(&events)));
         }
         if let Some(position) = self.staged_position.take() {
-            self.stage(POSITION.into(), Some(position.to_le_bytes().into()));
+            self.stage(POSITION.into(), Some(rows::encode_position(position)));
         }
 
         let mut staged = std::mem::take(&mut self.staged);
@@ -765,8 +777,8 @@ impl Disk {
         }
 
         let rest = split_off_restorations(&mut batch);
-        if self.has_blocks && batch.keys().any(|key| rows::is_block(key)) {
-            self.reader.change_blocks(batch)?;
+        if batch.keys().any(|key| rows::is_of_episodes(key)) {
+            self.reader.change_episodes(batch)?;
         } else {
             self.reader.index.apply(&batch)?;
         }
@@ -852,7 +864,7 @@ impl Disk {
     }
 
     fn set_position(&self, position: Option<Position>) -> io::Result<()> {
-        let row = position.map(|position| position.to_le_bytes().as_slice().into());
+        let row = position.map(|position| rows::encode_position(position).into());
         self.reader
             .index
             .apply(&Batch::from([(POSITION.into(), row)]))
@@ -1049,15 +1061,28 @@ impl Disk {
         &mut self,
         space: u16,
         key: &Key,
-        access: impl FnOnce(&PatternRows<'_>, &mut Vec<Update>) -> io::Result<T>,
+        access: impl FnOnce(&PatternRows<'_>, Context<'_>, &mut Vec<Update>) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut updates = Vec::new();
-        let result = self.read_index(|disk| {
-            let rows = PatternRows::new(&*disk.reader.index, space, *key);
-            access(&rows.with_staged(&disk.staged), &mut updates)
+        let Some(known) = self.spaces.get(&space).map(|space| space.has_table) else {
+            return Err(io::Error::other("the space has been dropped"));
+        };
+        let (result, had_table) = self.read_index(|disk| {
+            let rows = Rows::new(&*disk.reader.index, space).with_staged(&disk.staged);
+            let context = Context {
+                name: &disk.spaces[&space].name,
+                log: &disk.log,
+                has_table: known.map_or_else(|| has_table(rows), Ok)?,
+            };
+            let result = access(&rows.pattern(*key), context, &mut updates)?;
+            Ok((result, context.has_table))
         })?;
 
-        self.has_blocks |= updates.iter().any(|(key, _)| rows::is_block(key));
+        let has_table = had_table || updates.iter().any(|(key, _)| rows::is_of_episodes(key));
+        if Some(has_table) != known {
+            let state = self.spaces.entry(space);
+            state.and_modify(|space| space.has_table = Some(has_table));
+        }
         for update in updates {
             self.stage_update(update);
         }

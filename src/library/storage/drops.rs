@@ -19,7 +19,7 @@ use consilience_crdt::replica::Position;
 use serde::{Deserialize, Serialize};
 
 use super::index::rows;
-use super::index::rows::{BLOCKS, COMPACTED_DROPS, DROPS, Kind, damaged};
+use super::index::rows::{COMPACTED_DROPS, DROPS, EpisodeRows, Kind, damaged};
 use super::index::{Batch, Index};
 use super::log::{END, Log, RawRecord};
 
@@ -156,25 +156,30 @@ impl CompactedDrops {
 /// Deletes all index rows of a space. Its `Space` row goes last, so that the next process can
 /// finish the job after a crash.
 pub(super) fn delete_rows(index: &dyn Index, number: u16) -> io::Result<()> {
-    let blocks = [BLOCKS, &number.to_be_bytes()].concat();
+    let episodes = EpisodeRows::ALL.map(|kind| kind.key(number, &[]));
     let others = Kind::PER_SPACE.map(|kind| rows::key(kind, number, &[]));
-    for prefix in [blocks].into_iter().chain(others) {
-        let mut from = prefix.clone();
-        loop {
-            let mut batch = Batch::new();
-            index.scan(&prefix, &from, &mut |key, _| {
-                batch.insert(key.into(), None);
-                Ok(batch.len() < DELETE_BATCH_ROWS)
-            })?;
-
-            let Some((last, _)) = batch.last_key_value() else {
-                break;
-            };
-            from = last.to_vec();
-            index.apply(&batch)?;
-        }
+    for prefix in episodes.into_iter().chain(others) {
+        delete_range(index, &prefix, &[u8::MAX])?;
     }
     Ok(())
+}
+
+/// Deletes the rows whose keys start with `prefix`, and sort before `end`.
+pub(super) fn delete_range(index: &dyn Index, prefix: &[u8], end: &[u8]) -> io::Result<()> {
+    let mut from = prefix.to_vec();
+    loop {
+        let mut batch = Batch::new();
+        index.scan(prefix, &from, &mut |key, _| {
+            batch.extend((key < end).then(|| (key.into(), None)));
+            Ok(key < end && batch.len() < DELETE_BATCH_ROWS)
+        })?;
+
+        let Some((last, _)) = batch.last_key_value() else {
+            return Ok(());
+        };
+        from = last.to_vec();
+        index.apply(&batch)?;
+    }
 }
 
 /// Reads the whole log, and returns the space numbers that no record has.

@@ -14,8 +14,10 @@ use std::io;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 
+use consilience_crdt::model::sample_size;
+
 use self::rows::{
-    ACTIVE_CHECKSUM, BLOCKS, HAS_BLOCKS, Kind, POSITION, REWRITE, SEALED_CHECKSUMS, is_of_pattern,
+    ACTIVE_CHECKSUM, EPISODES, Kind, POSITION, REWRITE, SEALED_CHECKSUMS, is_of_pattern,
 };
 use super::sharing::lock;
 use crate::platform::environment::{Limit, lowered};
@@ -69,11 +71,7 @@ pub trait Index: Send + Sync {
 
     /// The sizes at which patterns are divided. Any limits can read what others have written.
     fn block_limits(&self) -> BlockLimits {
-        let default = BlockLimits::DEFAULT;
-        BlockLimits {
-            pattern_min: lowered(Limit::SmallPattern).unwrap_or(default.pattern_min),
-            block_max: lowered(Limit::Block).unwrap_or(default.block_max),
-        }
+        BlockLimits::current()
     }
 }
 
@@ -82,18 +80,26 @@ pub trait Index: Send + Sync {
 pub struct BlockLimits {
     /// A pattern whose entries take fewer bytes of memory is stored in one row.
     pub pattern_min: usize,
-    /// A block with more bytes is split.
+    /// The most pairs in a block, and the most records in a row of the table.
     pub block_max: usize,
+    /// The fewest episodes in a sample that does not have all.
+    pub sample: usize,
 }
 
 impl BlockLimits {
-    const DEFAULT: Self = Self {
-        // About 20 entries or 100 episodes, which take microseconds to rewrite.
-        pattern_min: 8 * 1024,
-        // sled reads and rewrites up to 16 rows at a time, so larger blocks add I/O to an update.
-        // Smaller ones save no CPU time, and take more disk space.
-        block_max: 512,
-    };
+    /// About 20 entries or 100 episodes, which take microseconds to rewrite.
+    const PATTERN_MIN: usize = 8 * 1024;
+    /// sled reads and rewrites up to 16 rows at a time, so larger rows add I/O to an update. Smaller
+    /// ones save no CPU time, and take more disk space.
+    const BLOCK_MAX: usize = 32;
+
+    fn current() -> Self {
+        Self {
+            pattern_min: lowered(Limit::SmallPattern).unwrap_or(Self::PATTERN_MIN),
+            block_max: lowered(Limit::Block).unwrap_or(Self::BLOCK_MAX),
+            sample: sample_size(),
+        }
+    }
 }
 
 /// The number of rows that a scan copies after a page of `rows`. Pages start with one row, because
@@ -105,7 +111,7 @@ fn next_page_rows(rows: usize) -> usize {
 /// A scan callback. Takes the key and value of a row, and returns whether to continue.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<bool> + 'a;
 
-/// Visits the rows of `kind` in all spaces, without the blocks and their guard rows.
+/// Visits the rows of `kind` in all spaces, without the rows of episodes.
 pub(super) fn scan_kind(index: &dyn Index, kind: Kind, visit: &mut Visit<'_>) -> io::Result<()> {
     let end = rows::key(kind, u16::MAX, &[]);
     index.scan(&[kind as u8], &rows::key(kind, 0, &[]), &mut |key, row| {
@@ -175,7 +181,10 @@ fn can_coalesce(batch: &Batch) -> bool {
 /// In key order, a crash could delete a loss record before the pattern is back. The repeated merge
 /// would then take the missing entries for removed.
 pub(super) fn split_off_restorations(batch: &mut Batch) -> Option<Batch> {
-    let loss_records = (Bound::Excluded(HAS_BLOCKS), Bound::Excluded(BLOCKS));
+    let loss_records = (
+        Bound::Excluded([Kind::Lost as u8].as_slice()),
+        Bound::Excluded(EPISODES),
+    );
     let deletions = batch
         .range::<[u8], _>(loss_records)
         .filter(|(_, row)| row.is_none());

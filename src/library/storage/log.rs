@@ -125,6 +125,13 @@ impl RawRecord {
     pub fn body(&self) -> &[u8] {
         &self.bytes[HEADER..]
     }
+
+    /// The distance from the start of the record to the last occurrence of `part`.
+    pub fn offset_of(&self, part: &[u8]) -> Option<u32> {
+        let mut candidates = self.bytes.windows(part.len());
+        let offset = candidates.rposition(|candidate| candidate == part)?;
+        offset.try_into().ok()
+    }
 }
 
 impl Log {

@@ -9,12 +9,15 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use consilience_crdt::model::codec::{read, split_value};
-use consilience_crdt::model::{Content, Digest, Dot, EpisodeId, Key, PatternId, large_episodes};
+use consilience_crdt::model::{
+    Content, Digest, Dot, EpisodeId, Key, PatternId, SpaceName, large_episodes,
+};
 use consilience_crdt::replica::{self, Excerpt, Place, Places, Position, Record, check_content};
-use serde::Deserialize;
-use serde::de::IgnoredAny as Skipped;
 
-use super::blocks::{Detail, Head, PatternRows, Row};
+use super::blocks::{
+    Detail, Head, PatternRows, Row, Rows, Table, corrections, count_episodes, owner_of,
+};
+use super::contents::{all_contents, content, take};
 use super::index::rows;
 use super::index::rows::{Kind, damaged, digest_of};
 use super::index::{Batch, Index};
@@ -27,6 +30,10 @@ use super::sharing::lock;
 
 /// Typical size of a record without its embeddings and texts, in bytes.
 const RECORD_OVERHEAD: usize = 512;
+/// The most bytes by which the encoding of an embedding or a text exceeds its size.
+const CONTENT_OVERHEAD: usize = 64;
+/// A commit waits for at most this many lookups in a table, which take a few milliseconds.
+const LOOKUPS_PER_LOCK: usize = 512;
 /// The encoding of a [`Record::Event`] up to its two fields.
 const EVENT_PREFIX: &[u8] = b"\x81\xa5Event\x92";
 
@@ -34,8 +41,8 @@ const EVENT_PREFIX: &[u8] = b"\x81\xa5Event\x92";
 #[derive(Clone)]
 pub struct Reader {
     pub(super) index: Arc<dyn Index>,
-    /// The batch with blocks that is being applied. A reader that holds this lock, and lays the
-    /// batch over the index, sees blocks that match their head.
+    /// The batch with rows of episodes that is being applied. A reader that holds this lock, and
+    /// lays the batch over the index, sees such rows in the same state as their patterns.
     pub(super) applying: Arc<RwLock<Arc<Batch>>>,
     pub(super) files: Arc<dyn Files>,
     pub(super) runs: Arc<Mutex<Runs>>,
@@ -76,8 +83,8 @@ impl Reader {
         fingerprint.matches(&*self.files)
     }
 
-    /// Applies a batch that changes blocks. That can wait for the disk, so it holds no lock.
-    pub(super) fn change_blocks(&self, batch: Batch) -> io::Result<()> {
+    /// Applies a batch that has rows of episodes. That can wait for the disk, so it holds no lock.
+    pub(super) fn change_episodes(&self, batch: Batch) -> io::Result<()> {
         let publish = |batch| {
             *self
                 .applying
@@ -93,7 +100,7 @@ impl Reader {
 
     /// Reads a pattern, in as much `detail` as the caller needs.
     pub fn pattern(&self, space: u16, key: &Key, detail: Detail) -> io::Result<Option<Excerpt>> {
-        let rows = PatternRows::new(self.complete_index()?, space, *key);
+        let rows = Rows::new(self.complete_index()?, space).pattern(*key);
         match rows.row()? {
             Some(row) => self.add_detail(row, rows, detail),
             None => Ok(None),
@@ -102,25 +109,86 @@ impl Reader {
 
     /// Reads the head of a pattern. Returns `None` unless the pattern is large.
     pub fn head(&self, space: u16, key: &Key) -> io::Result<Option<Head>> {
-        match PatternRows::new(self.complete_index()?, space, *key).row()? {
+        match Rows::new(self.complete_index()?, space)
+            .pattern(*key)
+            .row()?
+        {
             Some(Row::Head(head)) => Ok(Some(head)),
             Some(Row::Small(_)) | None => Ok(None),
         }
     }
 
-    /// Returns those of `episodes` that a pattern cites.
+    /// Runs `read` on the rows of a space, whose episodes no commit changes during that time.
+    fn consistently<T>(
+        &self,
+        space: u16,
+        read: impl FnOnce(Rows<'_>) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let applying = self.applying.read().unwrap_or_else(PoisonError::into_inner);
+        read(Rows::new(self.complete_index()?, space).with_staged(&applying))
+    }
+
+    /// For each query, returns those of its episodes that any of its patterns cites.
     pub fn cited(
         &self,
         space: u16,
-        key: &Key,
-        episodes: &BTreeSet<EpisodeId>,
-    ) -> io::Result<BTreeSet<EpisodeId>> {
-        let applying = self.applying.read().unwrap_or_else(PoisonError::into_inner);
-        let rows = PatternRows::new(self.complete_index()?, space, *key).with_staged(&applying);
-        let excerpt = rows.excerpt(episodes)?;
-        let entries = excerpt.iter().flat_map(|excerpt| excerpt.entries.iter());
-        let cited = entries.flat_map(|(_, entry)| entry.episodes.intersection(episodes));
-        Ok(cited.cloned().collect())
+        name: &SpaceName,
+        queries: &[(Vec<Key>, &BTreeSet<EpisodeId>)],
+    ) -> io::Result<Vec<BTreeSet<EpisodeId>>> {
+        let rows = Rows::new(self.complete_index()?, space);
+        let digests = Table::new(rows, name);
+        let mut cited = vec![Vec::new(); queries.len()];
+        let mut owners = vec![Vec::new(); queries.len()];
+        let mut lookups = Vec::new();
+        for (index, (patterns, episodes)) in queries.iter().enumerate() {
+            for key in patterns {
+                match rows.pattern(*key).row()? {
+                    Some(Row::Head(_)) => owners[index].push(owner_of(key)),
+                    Some(Row::Small(small)) => {
+                        cited[index].extend(&small.entries.into_episodes() & episodes);
+                    }
+                    None => {}
+                }
+            }
+            if !owners[index].is_empty() {
+                owners[index].sort_unstable();
+                lookups.extend(episodes.iter().map(|id| (digests.digest(id), index, id)));
+            }
+        }
+
+        // In this order, each row of the table is read once.
+        lookups.sort_unstable_by_key(|(digest, ..)| *digest);
+        for lookups in lookups.chunks(LOOKUPS_PER_LOCK) {
+            self.consistently(space, |rows| {
+                let mut table = Table::new(rows, name);
+                for &(digest, index, episode) in lookups {
+                    if table.is_cited_by(&digest, &owners[index])? {
+                        cited[index].push(episode.clone());
+                    }
+                }
+                Ok(())
+            })?;
+        }
+        Ok(cited.into_iter().map(BTreeSet::from_iter).collect())
+    }
+
+    /// Returns the number of distinct episodes in each group of patterns.
+    pub fn count_episodes(
+        &self,
+        space: u16,
+        name: &SpaceName,
+        groups: &[Vec<Key>],
+    ) -> io::Result<Vec<usize>> {
+        self.consistently(space, |rows| count_episodes(rows, name, groups))
+    }
+
+    /// Whether the table, the shared counts and the samples of a space follow from its patterns.
+    /// Reads all of them without a lock, so the answer only counts if the space has not changed.
+    pub fn has_derived_rows(&self, space: u16, name: &SpaceName) -> io::Result<bool> {
+        match corrections(Rows::new(self.complete_index()?, space), name) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(false),
+            corrections => Ok(corrections?.is_empty()),
+        }
     }
 
     /// Visits all patterns from this key on, as long as `visit` returns `true`.
@@ -136,7 +204,7 @@ impl Reader {
         let from = rows::key(Kind::Pattern, space, &from.0);
         index.scan(&prefix, &from, &mut |key, row| {
             let key = digest_of(key)?;
-            let rows = PatternRows::new(index, space, key);
+            let rows = Rows::new(index, space).pattern(key);
             match self.add_detail(Row::decode(row)?, rows, detail)? {
                 Some(pattern) => visit(key, pattern),
                 None => Ok(true),
@@ -155,7 +223,7 @@ impl Reader {
         let needs_blocks = match (&row, detail) {
             (Row::Small(_), _) | (_, Detail::Head) => false,
             (Row::Head(head), Detail::FewEpisodes) => head.episode_count <= large_episodes(),
-            (_, Detail::Episodes | Detail::Entries) => true,
+            (_, Detail::Episodes | Detail::Sample | Detail::Entries) => true,
         };
         if !needs_blocks {
             return Ok(Some(row.into_excerpt()));
@@ -163,11 +231,18 @@ impl Reader {
 
         // A commit waits for this lock, so decode the blocks only afterwards.
         let applying = self.applying.read().unwrap_or_else(PoisonError::into_inner);
-        let rows = rows.with_staged(&applying);
-        let copy = match rows.row()? {
-            Some(Row::Head(head)) => rows.with_blocks(head)?,
+        let rows = rows.space.with_staged(&applying).pattern(rows.key);
+        let head = match rows.row()? {
+            Some(Row::Head(head)) => head,
             row => return Ok(row.map(Row::into_excerpt)),
         };
+        if detail == Detail::Sample
+            && head.can_be_sampled()
+            && let Some(sampled) = rows.sampled(&head)?
+        {
+            return Ok(Some(sampled));
+        }
+        let copy = rows.with_blocks(head)?;
         drop(applying);
         copy.decode(detail).map(Some)
     }
@@ -220,6 +295,27 @@ impl Reader {
         }
 
         Ok(contents)
+    }
+
+    /// Like [`Reader::contents`], but reads nothing else of a record if the places have offsets. A
+    /// record can have all episodes of a pattern.
+    pub fn located_contents(
+        &self,
+        pattern: &PatternId,
+        places: &Places,
+    ) -> io::Result<BTreeMap<Digest, Content>> {
+        let read_located = |(digest, place): (&Digest, &Place)| {
+            let at = place.record + u64::from(place.offset?);
+            let mut bytes = vec![0; place.size as usize + CONTENT_OVERHEAD];
+            let length = self.files.read(at, &mut bytes).ok()?;
+            let content = check_content(pattern, digest, read(&bytes[..length]).ok()?);
+            Some((*digest, content.ok()?))
+        };
+        match places.iter().map(read_located).collect() {
+            Some(contents) => Ok(contents),
+            // This also finds the cause of a failure.
+            None => self.contents(pattern, places),
+        }
     }
 
     /// Completes a pattern with its contents. Fails like [`Reader::contents`], or if any is
@@ -318,52 +414,3 @@ pub struct EncodedEvent<'a> {
     pub pattern: PatternId,
     pub bytes: &'a [u8],
 }
-
-/// Extracts the embedding or text at `place` from its record.
-pub fn content(raw: &RawRecord, place: Place) -> io::Result<Content> {
-    take(&mut all_contents(raw)?, place)
-}
-
-fn all_contents(raw: &RawRecord) -> io::Result<Vec<Option<Content>>> {
-    let contents = match read(raw.body()).map_err(damaged)? {
-        Partial::Event(event, _) => event.5.into_iter().chain(event.6).collect(),
-        Partial::Fetched(state) | Partial::Snapshot(_, Some(state), _) => state.2,
-        Partial::Contents(_, contents) => contents,
-        Partial::Snapshot(_, None, _) => Vec::new(),
-    };
-
-    Ok(contents.into_iter().map(Some).collect())
-}
-
-fn take(contents: &mut [Option<Content>], place: Place) -> io::Result<Content> {
-    contents
-        .get_mut(place.number as usize)
-        .and_then(Option::take)
-        .ok_or_else(|| damaged("the log record has no such embedding or text"))
-}
-
-/// A [`Record`] that decodes only embeddings and texts, because the other fields dominate decoding
-/// time. Fields are encoded by position, so only their order has to match.
-#[derive(Deserialize)]
-enum Partial {
-    Event(Event, Skipped),
-    Fetched(State),
-    #[serde(rename = "Embeddings")]
-    Contents(Skipped, Vec<Content>),
-    Snapshot(Skipped, Option<State>, Skipped),
-}
-
-/// The fields of an event and of a state, in encoding order.
-#[derive(Deserialize)]
-struct Event(
-    Skipped,
-    Skipped,
-    Skipped,
-    Skipped,
-    Skipped,
-    Option<Content>,
-    #[serde(default)] Vec<Content>,
-    #[serde(default)] (),
-);
-#[derive(Deserialize)]
-struct State(Skipped, Skipped, Vec<Content>);

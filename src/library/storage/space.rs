@@ -19,12 +19,13 @@ use consilience_crdt::replica::{
 use crdts::{CmRDT, CvRDT};
 use serde::de::DeserializeOwned;
 
-use super::blocks::{PatternRows, Row};
+use super::blocks::{Row, corrections};
+use super::contents::content;
 use super::disk::{Disk, Space, replay_cost};
 use super::index::rows::{self, Kind, actor_of, damaged, digest_of, events_key};
 use super::log::ReadAhead;
 use super::lost::{encode_with_bound, read_bound};
-use super::reader::{content, record};
+use super::reader::record;
 use super::sharing::lock;
 
 /// The replica of one space of a store.
@@ -96,6 +97,17 @@ impl SpaceStorage {
         lock(&self.disk).read_events(&key, |events| events.hash(dot.counter))
     }
 
+    /// Fails, and marks the index for a rebuild, unless the table, the shared counts and the samples
+    /// follow from the patterns. Takes time in proportion to the episodes of the space.
+    pub fn check_derived_rows(&self) -> io::Result<()> {
+        lock(&self.disk).with_pattern(self.number, &Key::default(), |rows, context, _| {
+            if !corrections(rows.space, context.name)?.is_empty() {
+                return Err(damaged("the table of episodes does not match the patterns"));
+            }
+            Ok(())
+        })
+    }
+
     fn key(&self, kind: Kind, rest: &[u8]) -> Vec<u8> {
         rows::key(kind, self.number, rest)
     }
@@ -118,12 +130,10 @@ impl SpaceStorage {
 
     fn change(&self, disk: &mut Disk, change: IndexChange) -> io::Result<()> {
         let stage = |disk: &mut Disk, kind, rest: &[u8], row| disk.stage(self.key(kind, rest), row);
-        let may_have_blocks = disk.has_blocks && matches!(change, IndexChange::Pattern(..));
         match change {
             IndexChange::Pattern(key, stored) | IndexChange::SmallPattern(key, stored) => {
-                let now = disk.log.end();
-                disk.with_pattern(self.number, &key, |rows, updates| {
-                    rows.replace(stored.as_ref(), may_have_blocks, now, updates)
+                disk.with_pattern(self.number, &key, |rows, context, updates| {
+                    rows.replace(stored.as_ref(), context, updates)
                 })?;
             }
             IndexChange::Event(dot, hash, position) => {
@@ -407,20 +417,21 @@ impl Storage for SpaceStorage {
     }
 
     fn pattern(&self, key: &Key) -> io::Result<Option<Stored>> {
-        lock(&self.disk).with_pattern(self.number, key, |rows, _| rows.stored())
+        lock(&self.disk).with_pattern(self.number, key, |rows, _, _| rows.stored())
     }
 
     fn excerpt(&self, key: &Key, sought: &BTreeSet<EpisodeId>) -> io::Result<Option<Excerpt>> {
-        lock(&self.disk).with_pattern(self.number, key, |rows, _| rows.excerpt(sought))
+        lock(&self.disk).with_pattern(self.number, key, |rows, context, _| {
+            rows.excerpt(context.name, sought)
+        })
     }
 
     fn leaf(&self, key: &Key) -> io::Result<Option<Leaf>> {
-        lock(&self.disk).with_pattern(self.number, key, |rows, _| rows.leaf())
+        lock(&self.disk).with_pattern(self.number, key, |rows, _, _| rows.leaf())
     }
 
     fn digest(&self, key: &Key) -> io::Result<(Digest, Size)> {
-        let digest = |rows: &PatternRows<'_>, updates: &mut Vec<_>| rows.digest(updates);
-        lock(&self.disk).with_pattern(self.number, key, digest)
+        lock(&self.disk).with_pattern(self.number, key, |rows, _, updates| rows.digest(updates))
     }
 
     fn apply_in_place(
@@ -429,10 +440,8 @@ impl Storage for SpaceStorage {
         event: &Event,
         contents: &Places,
     ) -> io::Result<InPlace> {
-        let mut disk = lock(&self.disk);
-        let now = disk.log.end();
-        disk.with_pattern(self.number, key, |rows, updates| {
-            rows.apply_in_place(event, contents, now, updates)
+        lock(&self.disk).with_pattern(self.number, key, |rows, context, updates| {
+            rows.apply_in_place(event, contents, context, updates)
         })
     }
 

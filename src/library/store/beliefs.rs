@@ -1,6 +1,6 @@
 //! Reading the beliefs of a space, and applying tombstones to its stored patterns.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use consilience_crdt::model::{Pattern, PatternId, Snapshot};
@@ -8,7 +8,7 @@ use consilience_crdt::model::{Pattern, PatternId, Snapshot};
 use super::inspector::Inspector;
 use super::snapshot::Episodes;
 use super::space::Space;
-use crate::beliefs::{BeliefCache, BeliefSummaries, BeliefSummary, Beliefs};
+use crate::beliefs::{BeliefCache, BeliefSummaries, Beliefs, Unread};
 use crate::deletion::Shows;
 use crate::process::Call;
 use crate::tombstone::{Overrides, Related, Threshold, TombstoneIndex, Tombstones};
@@ -52,7 +52,23 @@ impl Space {
 
     /// Like [`Inspector::belief_summaries`], even before the first sync.
     pub(crate) fn summaries(&self) -> Result<Arc<BeliefSummaries>> {
-        self.with_beliefs(|patterns, cache| cache.summaries(patterns))
+        self.with_beliefs(|patterns, cache| cache.summaries(patterns, || self.episode_source()))?
+    }
+
+    /// Returns the number of beliefs, and their overlaps.
+    pub(crate) fn count_beliefs(&self) -> Result<(usize, Overlaps)> {
+        let beliefs = self.summaries()?;
+        let mut overlaps = Overlaps::default();
+        for belief in beliefs.iter() {
+            overlaps.same_meaning += belief.overlapping_members()?;
+            for member in &belief.members {
+                overlaps.same_pattern += usize::from(member.sources.opinions.len() > 1);
+                overlaps.descriptions += usize::from(member.is_conflict);
+            }
+        }
+
+        overlaps.other_meaning = beliefs.with_equal_episodes()?.iter().map(Vec::len).sum();
+        Ok((beliefs.len(), overlaps))
     }
 
     /// Whether the beliefs may include removed ones: the space was added again and its tombstones
@@ -65,12 +81,12 @@ impl Space {
     }
 
     /// Brings the groups up to date, and calls `read` with the stored patterns and the cache while
-    /// holding the lock of the view. Large patterns may be packed.
+    /// holding the lock of the view. Large patterns may be sampled.
     pub(crate) fn with_beliefs<T>(
         &self,
         read: impl FnOnce(&Snapshot, &mut BeliefCache) -> T,
     ) -> Result<T> {
-        self.with_cache(Episodes::MayBePacked, read)
+        self.with_cache(Episodes::MayBeSampled, read)
     }
 
     fn with_cache<T>(
@@ -79,16 +95,31 @@ impl Space {
         read: impl FnOnce(&Snapshot, &mut BeliefCache) -> T,
     ) -> Result<T> {
         self.tombstone_space().apply_deletions();
+        let space = self.passive();
         self.with_view(episodes, |view| {
-            // Feeds write tombstones before patterns, so readers take them in the opposite order.
-            let tombstones = self.passive().tombstone_snapshot()?;
-            let threshold = Threshold::of_space(tombstones.as_ref().map(|all| &all.patterns));
-            let cache = &mut view.belief_cache;
-            cache.take_if(|cache| cache.threshold() != threshold);
+            let mut made_whole = BTreeSet::new();
+            loop {
+                // Feeds write tombstones before patterns, so readers take them in the other order.
+                let tombstones = space.tombstone_snapshot()?;
+                let threshold = Threshold::of_space(tombstones.as_ref().map(|all| &all.patterns));
+                let cache = &mut view.belief_cache;
+                cache.take_if(|cache| cache.threshold() != threshold);
 
-            let cache = cache.get_or_insert_with(|| BeliefCache::new(&view.patterns, threshold));
-            cache.filter.redacted.clone_from(&view.deleted);
-            cache.update(&mut view.patterns, tombstones);
+                let cache =
+                    cache.get_or_insert_with(|| BeliefCache::new(&view.patterns, threshold));
+                cache.filter.redacted.clone_from(&view.deleted);
+                let Err(Unread(mut unread)) = cache.update(&view.patterns, tombstones) else {
+                    break;
+                };
+                view.read_whole(&space, &unread)?;
+                made_whole.append(&mut unread);
+            }
+
+            view.sample_again(made_whole);
+            let cache = view
+                .belief_cache
+                .as_mut()
+                .expect("the loop has created the cache");
             Ok(read(&view.patterns, cache))
         })?
     }
@@ -171,57 +202,12 @@ impl Inspector<'_> {
 
     /// Counts the ways in which the patterns of this space overlap.
     pub fn overlaps(&self) -> Result<Overlaps> {
-        let beliefs = self.space.summaries()?;
-        let mut overlaps = Overlaps::default();
-        for belief in beliefs.iter() {
-            overlaps.same_meaning += belief.overlapping_members();
-            for member in &belief.members {
-                overlaps.same_pattern += usize::from(member.sources.opinions.len() > 1);
-                overlaps.descriptions += usize::from(member.is_conflict);
-            }
-        }
-
-        overlaps.other_meaning = other_meanings(&beliefs).iter().map(Vec::len).sum();
-        Ok(overlaps)
+        Ok(self.space.count_beliefs()?.1)
     }
 
     /// Returns the ids of the beliefs that [`Overlaps::other_meaning`] counts, in groups that cite
     /// the same episodes. The group with the most episodes is first.
     pub fn other_meanings(&self) -> Result<Vec<Vec<PatternId>>> {
-        Ok(other_meanings(&*self.space.summaries()?))
+        self.space.summaries()?.with_equal_episodes()
     }
-}
-
-fn other_meanings(beliefs: &BeliefSummaries) -> Vec<Vec<PatternId>> {
-    let by_episodes = |a: &&BeliefSummary, b: &&BeliefSummary| {
-        let by_count = a.episode_count.cmp(&b.episode_count);
-        by_count.then_with(|| a.stream_episodes().cmp(b.stream_episodes()))
-    };
-
-    // Decode one episode of each belief, which tells most of them apart.
-    let mut by_start = BTreeMap::<_, Vec<&BeliefSummary>>::new();
-    for belief in beliefs.iter() {
-        if let Some(first) = belief.stream_episodes().next() {
-            by_start
-                .entry((belief.episode_count, first))
-                .or_default()
-                .push(belief);
-        }
-    }
-    let mut citing: Vec<_> = by_start
-        .into_values()
-        .filter(|group| group.len() > 1)
-        .flatten()
-        .collect();
-    citing.sort_by(by_episodes);
-    let equal = citing.chunk_by(|a, b| by_episodes(a, b).is_eq());
-    let groups = equal.rev().filter(|group| group.len() > 1);
-    groups
-        .map(|group| {
-            group
-                .iter()
-                .map(|belief| belief.pattern.id.clone())
-                .collect()
-        })
-        .collect()
 }

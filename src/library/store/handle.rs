@@ -46,6 +46,18 @@ static STORES: Mutex<Vec<Weak<Inner>>> = Mutex::new(Vec::new());
 #[derive(Clone)]
 pub struct Store(Arc<Inner>);
 
+/// A handle that does not keep its store open.
+#[derive(Debug)]
+pub struct WeakStore(Weak<Inner>);
+
+impl WeakStore {
+    /// Fails if all other handles have been dropped.
+    pub fn upgrade(&self) -> Result<Store> {
+        let closed = || Error::new(ErrorKind::Closed, "the store is closed");
+        self.0.upgrade().map(Store).ok_or_else(closed)
+    }
+}
+
 struct Inner {
     access: Arc<Access>,
     mode: Mode,
@@ -86,6 +98,10 @@ impl Store {
             Access::private(Local::in_memory()?),
             Mode::ReadWrite,
         ))
+    }
+
+    pub(super) fn downgrade(&self) -> WeakStore {
+        WeakStore(Arc::downgrade(&self.0))
     }
 
     pub(crate) fn new(access: Access, mode: Mode) -> Self {

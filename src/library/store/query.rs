@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use consilience_crdt::model::{Pattern, PatternId};
 
-use self::beliefs::{Keep, beliefs_of_hits, nearest_beliefs, text_digests};
+use self::beliefs::{Keep, beliefs_of_hits, nearest_beliefs, sampled_citing, text_digests};
 use super::space::Space;
 use super::space::parse_ids;
-use crate::beliefs::BeliefSummary;
+use crate::beliefs::{BeliefSummary, Member};
 use crate::deletion::Shows;
 use crate::process::{Call, Local};
 use crate::search::{Filter, PatternSelection, SearchHit, TextMatch};
@@ -187,8 +187,12 @@ impl QueryBuilder<'_> {
     pub(crate) fn beliefs_where(&self, keep: Keep<'_>) -> Result<Vec<BeliefHit>> {
         let selection = self.selection()?;
         let beliefs = self.space.inspect().belief_summaries()?;
+        let citing = sampled_citing(&beliefs, &selection.episodes, self.space)?;
+        let is_selected = |member: &Member| {
+            selection.includes(member)
+                || citing.contains(&member.id) && selection.filter.matches(member)
+        };
         if !self.is_ranked() {
-            let is_selected = |member: &Arc<Pattern>| selection.includes(member);
             let selected = beliefs
                 .iter()
                 .filter(|belief| keep(belief) && belief.members.iter().any(is_selected));
@@ -201,9 +205,9 @@ impl QueryBuilder<'_> {
         let hits = self.rank(&|ranking, count| match ranking {
             Ranking::Text(text) => {
                 let top = |count| self.text_matches(text, count, &selection);
-                beliefs_of_hits(&beliefs, count, &selection, keep, top)
+                beliefs_of_hits(&beliefs, count, &is_selected, keep, top)
             }
-            Ranking::Vector(vector) => nearest_beliefs(&beliefs, vector, count, &selection, keep),
+            Ranking::Vector(vector) => nearest_beliefs(&beliefs, vector, count, &is_selected, keep),
         })?;
         let hits = hits.into_iter().filter_map(|(pattern, score)| {
             let belief = beliefs.get(pattern.id.as_str())?.clone();

@@ -3,33 +3,37 @@
 //! A view is loaded on first use and then updated incrementally from a change cursor. Updates are
 //! copy-on-write, so a snapshot never changes after it has been returned. A view only reads
 //! passively, so that its lock is never held across a commit. The view of a tombstone space has
-//! the erased episodes only in decoded form.
+//! the erased episodes only in decoded form. Other views have only a sample of each large pattern,
+//! unless an application has asked for all episodes or a tombstone applies to the pattern.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
-use std::time::SystemTime;
 
-use consilience_crdt::model::{Edit, Pattern, PatternId, Snapshot};
-use itertools::Either;
+use consilience_crdt::model::{Edit, Key, Pattern, PatternId, Snapshot};
 
-use super::handle::cached::View;
-use super::patterns::Partition;
+use super::handle::cached::{Released, View};
 use super::space::Space;
 use crate::deletion::Shows;
-use crate::platform::environment;
-use crate::tombstone::{Erased, Sentinel, Tombstones, holds_digests};
-use crate::writer::{ErrorKind, ReadMode, Result, lock};
+use crate::process::Call;
+use crate::tombstone::{Erased, NewDeletions, Sentinel, Tombstones, holds_digests};
+use crate::writer::{ErrorKind, Result, lock};
 
 /// Reading a pattern with this many episodes again is as fast as finding out what has changed.
 const REREAD_EPISODES_MAX: usize = 32;
+/// The estimated bytes of an episode in memory: its id, and its place in a pattern and in a summary.
+const EPISODE_BYTES: usize = 120;
+/// The estimated bytes of a pattern and its summary, without embeddings, texts and episodes.
+const PATTERN_BYTES: usize = 2048;
+/// A pattern, its summary and the groups each have a copy of an embedding.
+const EMBEDDING_COPIES: usize = 3;
 
 /// The form in which a reader needs the episodes of large patterns.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Episodes {
     /// The view then keeps all patterns whole, for good.
     Listed,
-    MayBePacked,
+    MayBeSampled,
 }
 
 impl Space {
@@ -40,7 +44,7 @@ impl Space {
     /// call also reads the digests of all deleted episodes.
     ///
     /// The patterns stay in memory until the store is closed, the space is dropped, or a `Host`
-    /// releases it as an idle tenant. For a single pass, use [`Space::iter`].
+    /// evicts its tenant. For a single pass, use [`Space::iter`].
     pub fn snapshot(&self) -> Result<Snapshot> {
         let (mut patterns, sentinels) = self.with_view(Episodes::Listed, |view| {
             (view.patterns.clone(), view.sentinels.clone())
@@ -79,34 +83,50 @@ impl Space {
         matches!(&lock(&view).belief_cache, Some(cache) if cache.storing.strong_count() > 0)
     }
 
-    /// Whether [`Space::release_view`] has emptied the view, so that the next read loads it.
-    pub(crate) fn is_released(&self) -> bool {
-        let view = lock(self.store.views()).get(&self.name).cloned();
-        view.is_some_and(|view| lock(&view).is_released)
+    /// Returns what remains if [`Space::release_view`] has emptied the view, so that the next read
+    /// loads it.
+    pub(crate) fn released(&self) -> Option<Released> {
+        let view = lock(self.store.views()).get(&self.name).cloned()?;
+        lock(&view).released
     }
 
-    /// Empties the view, unless it is locked, or a handle that is not passive has read it at a time
-    /// that `is_recent`. Returns whether the view is empty.
-    pub(crate) fn release_view(&self, is_recent: impl Fn(SystemTime) -> bool) -> bool {
+    /// Returns about how many bytes the view takes, or `None` if it is locked.
+    pub(crate) fn view_size(&self) -> Option<usize> {
+        let Some(view) = lock(self.store.views()).get(&self.name).cloned() else {
+            return Some(0);
+        };
+        let View { size, patterns, .. } = &mut *view.try_lock().ok()?;
+        Some(*size.get_or_insert_with(|| patterns.values().map(|each| memory_size(each)).sum()))
+    }
+
+    /// Empties the view and that of the tombstones, unless it is locked. Returns whether it is empty.
+    pub(crate) fn release_view(&self) -> bool {
         let view = lock(self.store.views())
             .entry(self.name.clone())
             .or_default()
             .clone();
+        let has_beliefs = match view.try_lock() {
+            Ok(view) if view.released.is_some() => return true,
+            Ok(view) => view.belief_cache.is_some(),
+            Err(_) => return false,
+        };
+
+        // The monitor may not have seen the last change, and does not load the view again.
+        let counts = has_beliefs.then(|| self.passive().count_beliefs().ok());
         let Ok(mut view) = view.try_lock() else {
             return false;
         };
-        if view.used_at.is_some_and(is_recent) {
-            return false;
-        }
-
         let released = View {
-            is_released: true,
+            released: Some(Released {
+                counts: counts.flatten(),
+            }),
             ..View::default()
         };
+        let tombstones = lock(self.store.views()).remove(&self.tombstone_space().name);
         // Freeing takes time, for which no reader should wait.
         let old = mem::replace(&mut *view, released);
         drop(view);
-        drop(old);
+        drop((old, tombstones));
         true
     }
 
@@ -122,20 +142,19 @@ impl Space {
             .or_default()
             .clone();
         let mut view = lock(&view);
-        if mem::take(&mut view.is_released) && self.store.feed_counters(&self.name).is_some() {
-            // The monitor has skipped the changes meanwhile, and now counts the beliefs again.
+        if view.released.take().is_some() && self.store.feed_counters(&self.name).is_some() {
+            // The monitor has skipped the changes since, and now counts the beliefs again.
             self.store.count(&self.name, |_| {});
         }
-        if self.read_mode == ReadMode::MayWrite {
-            view.used_at = Some(environment::now());
-        }
+        let space = self.passive();
+        let mut updated = Ok(());
         if episodes == Episodes::Listed && !view.is_whole {
-            view.is_whole = true;
-            for pattern in Arc::make_mut(&mut view.patterns).values_mut() {
-                Pattern::unpack(pattern);
-            }
+            let sampled = view.patterns.values().filter(|each| !each.is_whole());
+            let sampled = sampled.map(|pattern| pattern.id.clone()).collect();
+            updated = view.read_whole(&space, &sampled);
+            view.is_whole = updated.is_ok();
         }
-        if let Err(error) = view.update(&self.passive()) {
+        if let Err(error) = updated.and_then(|()| view.update(&space)) {
             // Only the process that has the store open is notified of a drop.
             if error.is_about_a_drop() {
                 *view = View::default();
@@ -173,15 +192,22 @@ impl View {
         let mut edits = self.edits(space, &changed);
         if let Some((local, new)) = local.zip(self.new_deletions(deleted.as_ref())) {
             let new = local.retractor.identify(new, &space.name, self.cursor);
+            let mut affected = Vec::new();
+            if !local.retractor.has_retracted_all(&space.name) {
+                affected = self.sampled_with(&new, space)?;
+            }
             for (id, old) in &*self.patterns {
-                if new.affect(old, edits.get(id).map(|edit| &edit.removed)) {
-                    edits.remove(id);
-                    changed.insert(id.clone());
-                }
+                let retracted = edits.get(id).map(|edit| &edit.removed);
+                affected.extend(new.affect(old, retracted).then(|| id.clone()));
+            }
+            for id in affected {
+                edits.remove(&id);
+                changed.insert(id);
             }
         }
 
         for id in changed {
+            self.size = None;
             // This copies the map if a caller still holds an earlier snapshot.
             let patterns = Arc::make_mut(&mut self.patterns);
             let known = patterns.remove(&id).zip(edits.get(&id));
@@ -200,11 +226,12 @@ impl View {
 
             let current = match edited {
                 Some(pattern) => Ok(Some(pattern)),
-                None => space.get(&id),
+                None if self.needs_episodes(&id) => space.get(&id),
+                None => space.call(|name| Call::get_sampled(name, id.clone())),
             };
             match current {
                 Ok(Some(pattern)) => {
-                    let pattern = self.packed(pattern);
+                    let pattern = self.reduced(pattern);
                     Arc::make_mut(&mut self.patterns).insert(id, pattern);
                 }
                 Err(error) if error.kind() != ErrorKind::Damaged => {
@@ -227,21 +254,25 @@ impl View {
             || space.read_locally(Shows::content, |local| local.writer.tombstones(&space.name));
         let tombstones = has_sentinels.then(read).flatten().transpose()?;
         let is_local = tombstones.is_some();
-        let patterns = match tombstones {
-            Some(tombstones) => Either::Left(tombstones.into_iter().map(Ok)),
-            // Threads that prefetch would each leave a fragmented heap behind.
-            None => Either::Right(Partition::split(space, 1).into_iter().flatten()),
-        };
+        let mut patterns = tombstones.unwrap_or_default();
+        let mut next = (!is_local).then(Key::default);
 
         let mut entries = Vec::new();
         let mut sentinels = Vec::new();
-        for pattern in patterns {
-            let pattern = pattern?;
+        loop {
+            let Some(pattern) = patterns.pop() else {
+                (patterns, next) = match next {
+                    Some(from) if self.is_whole => space.page(from)?,
+                    Some(from) => space.call(|name| Call::sampled_page(name, from))?,
+                    None => break,
+                };
+                continue;
+            };
             if has_sentinels && holds_digests(&pattern.id) {
                 let sentinel = (!is_local).then(|| Sentinel::read(&pattern));
                 sentinels.push((pattern.id, sentinel));
             } else {
-                entries.push((pattern.id.clone(), self.packed(pattern)));
+                entries.push((pattern.id.clone(), self.reduced(pattern)));
             }
         }
         self.patterns = Arc::new(BTreeMap::from_iter(entries));
@@ -249,7 +280,53 @@ impl View {
         self.erased = Erased::default().updated(sentinels).into();
         self.is_local = is_local;
         self.belief_cache = None;
+        self.size = None;
         Ok(())
+    }
+
+    /// Replaces sampled patterns with whole ones, which may be newer than the cursor.
+    pub(super) fn read_whole(&mut self, space: &Space, ids: &BTreeSet<PatternId>) -> Result<()> {
+        for id in ids {
+            let pattern = match space.get(id) {
+                Err(error) if error.kind() == ErrorKind::Damaged => None,
+                pattern => pattern?,
+            };
+            let patterns = Arc::make_mut(&mut self.patterns);
+            match pattern {
+                Some(pattern) => patterns.insert(id.clone(), pattern.into()),
+                None => patterns.remove(id),
+            };
+            if let Some(belief_cache) = &mut self.belief_cache {
+                belief_cache.filter.note_change(id, None);
+                belief_cache.changed.insert(id.clone());
+            }
+            self.size = None;
+        }
+        Ok(())
+    }
+
+    /// Undoes [`View::read_whole`] for the patterns that need not stay whole.
+    pub(super) fn sample_again(&mut self, ids: BTreeSet<PatternId>) {
+        for id in ids {
+            if !self.needs_episodes(&id)
+                && let Some(pattern) = Arc::make_mut(&mut self.patterns).get_mut(&id)
+            {
+                Arc::make_mut(pattern).sample();
+            }
+        }
+    }
+
+    /// Returns the sampled patterns that may cite one of the `new` deleted episodes.
+    fn sampled_with(&self, new: &NewDeletions, space: &Space) -> Result<Vec<PatternId>> {
+        let sampled = self.patterns.values().filter(|each| !each.is_whole());
+        let sampled: Vec<_> = sampled.map(|pattern| pattern.id.clone()).collect();
+        match (new.sought(), space.store.local()) {
+            (Some(sought), Some(local)) => {
+                let citing = local.writer.cited_by_each(&space.name, sampled, sought)?;
+                Ok(citing.into_keys().collect())
+            }
+            _ => Ok(sampled),
+        }
     }
 
     fn update_sentinels(&mut self, space: &Space, changed: BTreeSet<PatternId>) -> Result<()> {
@@ -279,12 +356,16 @@ impl View {
         (new.deleted_count() > 0).then_some(new)
     }
 
-    /// Packs a large pattern, unless a reader or a tombstone needs it whole.
-    fn packed(&self, mut pattern: Pattern) -> Arc<Pattern> {
-        let is_judged =
-            matches!(&self.belief_cache, Some(cache) if cache.filter.is_related(&pattern.id));
-        if !self.is_whole && !is_judged {
-            pattern.pack();
+    /// Whether a reader or a tombstone needs all episodes of a pattern.
+    fn needs_episodes(&self, id: &PatternId) -> bool {
+        self.is_whole
+            || matches!(&self.belief_cache, Some(cache) if cache.filter.needs_episodes(id))
+    }
+
+    /// Samples a large pattern, unless its episodes are needed.
+    fn reduced(&self, mut pattern: Pattern) -> Arc<Pattern> {
+        if !self.needs_episodes(&pattern.id) {
+            pattern.sample();
         }
         Arc::new(pattern)
     }
@@ -301,4 +382,10 @@ impl View {
         });
         edits.and_then(Result::ok).unwrap_or_default()
     }
+}
+
+fn memory_size(pattern: &Pattern) -> usize {
+    let embedding = pattern.embedding.as_deref().map_or(0, size_of_val);
+    let texts: usize = pattern.texts().map(|text| text.as_str().len()).sum();
+    PATTERN_BYTES + EMBEDDING_COPIES * embedding + texts + EPISODE_BYTES * pattern.episodes.len()
 }

@@ -152,8 +152,8 @@ impl NewDeletions {
         self.sought.as_ref()
     }
 
-    /// Whether a pattern, which may be packed, has anything to [redact](Erased::redact). Ignores
-    /// the episodes that are known to be `retracted` since the pattern was read.
+    /// Whether a pattern has anything to [redact](Erased::redact), as far as it is in memory.
+    /// Ignores the episodes that are known to be `retracted` since the pattern was read.
     pub fn affect(&self, pattern: &Pattern, retracted: Option<&BTreeSet<EpisodeId>>) -> bool {
         if self.is_tombstone && is_sentinel(&pattern.id) {
             return false;
@@ -165,15 +165,13 @@ impl NewDeletions {
             return true;
         }
 
-        let remains = |id: &str| retracted.is_none_or(|retracted| !retracted.contains(id));
+        let remains = |id: &EpisodeId| retracted.is_none_or(|retracted| !retracted.contains(id));
         match &self.sought {
-            Some(sought) if sought.len() <= pattern.episode_count() => {
-                let mut sought = sought.iter().map(EpisodeId::as_str);
-                sought.any(|id| pattern.cites(id) && remains(id))
-            }
-            Some(sought) => pattern.any_episode(|id| sought.contains(id) && remains(id)),
+            Some(sought) => sought.intersection(&pattern.episodes).any(remains),
             None => pattern
-                .any_episode(|id| self.erased.is_deleted_in(id, self.is_tombstone) && remains(id)),
+                .episodes
+                .iter()
+                .any(|id| self.erased.is_deleted_in(id.as_str(), self.is_tombstone) && remains(id)),
         }
     }
 }

@@ -165,6 +165,11 @@ impl Erased {
         self.has_erasures
     }
 
+    /// Whether any episode is excluded without being deleted, so that a stored pattern can cite it.
+    pub fn binds_engines(&self) -> bool {
+        self.has_erasures || !self.unmatched.is_empty()
+    }
+
     /// Returns the decoded sentinel with this id.
     pub fn sentinel(&self, id: &PatternId) -> Option<&Sentinel> {
         self.sentinels.get(id).map(Arc::as_ref)
@@ -238,7 +243,8 @@ impl Erased {
     /// Whether engines have added excluded episodes to a stored pattern.
     pub fn affects(&self, pattern: &Pattern) -> bool {
         let may_apply = !self.is_empty() || !self.unmatched.is_empty();
-        may_apply && pattern.any_episode(self.readded_to(pattern))
+        debug_assert!(pattern.is_whole());
+        may_apply && (pattern.episodes.iter().map(EpisodeId::as_str)).any(self.readded_to(pattern))
     }
 
     /// Returns a test of whether an episode of `pattern` is an excluded one that engines added.

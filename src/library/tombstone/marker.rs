@@ -27,6 +27,10 @@ pub const RETIRED_PREFIX: &str = "\0retired-";
 /// The start of every marker of [`Family::Kept`].
 pub const KEPT_PREFIX: &str = "\0kept-";
 
+/// Sorts after all markers. A reader who seeks this id in a large tombstone gets an episode that is
+/// no marker, if there is any.
+pub const ANY_EVIDENCE: &str = "\u{1}";
+
 /// The start of a [`placeholder`]. It is no marker, so it counts as old evidence.
 const PLACEHOLDER_PREFIX: &str = "deleted-";
 
@@ -384,6 +388,13 @@ impl fmt::Display for Marker<'_> {
 /// Whether a tombstone would read this id as a marker.
 pub fn is_marker(episode: &EpisodeId) -> bool {
     Marker::parse(episode).is_some()
+}
+
+/// Whether this is one of the few markers of a tombstone that readers know only by their prefix.
+/// Every read of a part of a large tombstone includes them.
+pub fn is_flag(episode: &EpisodeId) -> bool {
+    let id = episode.as_str();
+    id.starts_with(KEPT_PREFIX) || id.starts_with("\0restored-")
 }
 
 /// Returns markers as episodes, without those that are too long.

@@ -11,7 +11,8 @@ use super::content::{
     cite, has_lost_text, keeps_content, keeps_text, observe, tombstone_observation, without_text,
 };
 use super::marker::{
-    Family, KEPT_PREFIX, Marker, id_digest, is_marker, nonce_text, placeholder, salted, to_episodes,
+    ANY_EVIDENCE, Family, Marker, id_digest, is_marker, nonce_text, placeholder, salted,
+    to_episodes,
 };
 use super::record::Tombstone;
 
@@ -20,8 +21,9 @@ const RESERVED_MARKERS: usize = 24;
 
 /// Reads a changed pattern and its tombstone. Each is `None` if it is missing or unreadable.
 ///
-/// Given the episodes that are `sought`, a result only needs the first episode at or after each of
-/// them, unless it is nearly full. A write to a large pattern then costs no more than any other.
+/// Given the episodes that are `sought`, a result only needs those, the
+/// [flags](super::is_flag) and [`ANY_EVIDENCE`], unless it is nearly full. A write to a large pattern
+/// then costs no more than any other.
 pub trait Source {
     /// Reads the pattern.
     fn pattern(&mut self, sought: Option<&BTreeSet<EpisodeId>>) -> Option<Pattern>;
@@ -83,10 +85,10 @@ fn write_updates(
         return None;
     }
 
-    // These decide whether a tombstone is active. Old evidence sorts after all markers.
+    // With the flags, these decide whether a tombstone is active.
     let mut sought = retraction_markers(id, episodes);
-    sought.extend(to_episodes([Marker::Removed, Marker::Restored("")]));
-    sought.extend([KEPT_PREFIX, "\u{1}"].into_iter().flat_map(EpisodeId::new));
+    sought.extend(to_episodes([Marker::Removed]));
+    sought.extend(EpisodeId::new(ANY_EVIDENCE));
 
     let mut tombstone = source.tombstone(Some(&sought))?;
     if keeps_text(&tombstone)

@@ -55,10 +55,11 @@ impl<'a> Restorable<'a> {
     ) -> Result<Self> {
         let mut beliefs = None;
         if let Some(tombstones) = tombstones.filter(|_| dump.has_engine_writes()) {
-            let mut patterns = dump.snapshot(spool)?;
+            let patterns = dump.snapshot(spool)?;
             let tombstones = tombstones.snapshot(spool)?;
             let mut cache = BeliefCache::new(&patterns, Threshold::of_space(Some(&tombstones)));
-            cache.update(&mut patterns, Some(tombstones.into()));
+            let updated = cache.update(&patterns, Some(tombstones.into()));
+            debug_assert!(updated.is_ok(), "the patterns of a dump are whole");
             beliefs = Some((patterns, cache));
         }
 
@@ -99,7 +100,10 @@ impl<'a> Restorable<'a> {
             let Some(part) = self.dump.pattern(id, self.spool)? else {
                 return Ok(false);
             };
-            Ok(part.any_episode(|episode| !self.erased.is_deleted(episode)))
+            Ok(part
+                .episodes
+                .iter()
+                .any(|id| !self.erased.is_deleted(id.as_str())))
         };
         let ends = self.series_ends()?;
         Ok(!ends

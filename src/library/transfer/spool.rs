@@ -135,6 +135,7 @@ impl Spool {
                 record: self.add(content),
                 number: 0,
                 size,
+                offset: None,
             };
             (content_digest(&pattern, content), place)
         };

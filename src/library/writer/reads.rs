@@ -5,6 +5,7 @@
 //! damaged or failed index. No read fails because a write has failed.
 
 pub(super) mod dumps;
+pub(super) mod episodes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use consilience_crdt::model::codec::key;
 use consilience_crdt::model::{
-    Digest, Dot, EpisodeForm, EpisodeId, Hash4, Key, Pattern, PatternId, SpaceName,
+    Digest, Dot, EpisodeForm, Hash4, Key, Pattern, PatternId, SpaceName,
 };
 use consilience_crdt::replica::{self, Excerpt, State, Storage};
 
@@ -196,24 +197,15 @@ impl Writer {
         id: &PatternId,
         detail: Detail,
     ) -> Result<Option<Pattern>> {
+        if detail == Detail::Sample {
+            return self.get_sampled(space, id);
+        }
         self.read_one(space, id, |reader, number, key| {
             let excerpt = reader.pattern(number, key, detail)?;
             excerpt
                 .map(|excerpt| read_pattern(reader, excerpt))
                 .transpose()
         })
-    }
-
-    /// Returns those of `episodes` that a pattern cites, which is none if it is damaged.
-    pub fn cited(
-        &self,
-        space: &SpaceName,
-        id: &PatternId,
-        episodes: &BTreeSet<EpisodeId>,
-    ) -> Result<BTreeSet<EpisodeId>> {
-        default_if_damaged(self.read_one(space, id, |reader, number, key| {
-            reader.cited(number, key, episodes)
-        }))
     }
 
     /// Returns the digests of a pattern's texts, without reading the log.
@@ -293,8 +285,12 @@ impl Writer {
 
     /// Like [`Writer::page`], but may leave out the episodes.
     pub fn page_with(&self, space: &SpaceName, from: Key, detail: Detail) -> Result<Page<Pattern>> {
-        let (patterns, next_key) =
-            self.read_page(space, from, detail, estimated_size, read_pattern)?;
+        let number = self.existing(space)?.number;
+        let read = |reader: &Reader, excerpt| match detail {
+            Detail::Sample => episodes::read_sampled(reader, number, space, excerpt),
+            _ => read_pattern(reader, excerpt),
+        };
+        let (patterns, next_key) = self.read_page(space, from, detail, estimated_size, read)?;
         Ok((patterns.into_iter().flatten().collect(), next_key))
     }
 
@@ -404,7 +400,7 @@ impl Writer {
             for key in replica.keys() {
                 replica.storage().pattern(&key)?;
             }
-            Ok(())
+            Ok(replica.storage().check_derived_rows()?)
         })
     }
 }

@@ -253,8 +253,7 @@ impl History {
         let beliefs = self.nodes[0].space.inspect().belief_summaries().unwrap();
         let cited: BTreeSet<_> = beliefs
             .iter()
-            .flat_map(|belief| belief.episodes())
-            .cloned()
+            .flat_map(|belief| belief.episodes().unwrap())
             .collect();
         for (number, topic) in self.topics.iter().enumerate() {
             let is_expected = *topic == KEPT_TOPIC && !self.gone.contains(&number);

@@ -156,7 +156,7 @@ pub fn describe(beliefs: &[Arc<BeliefSummary>]) -> Vec<String> {
         format!(
             "{content:?} {scores:?} {} {}",
             belief.episode_count,
-            belief.episodes().join(" ")
+            super::episodes_of(belief).iter().join(" ")
         )
     };
     beliefs.iter().map(describe).collect()
@@ -165,7 +165,7 @@ pub fn describe(beliefs: &[Arc<BeliefSummary>]) -> Vec<String> {
 /// The parts of beliefs that a restore keeps, although it writes new events.
 fn contents(beliefs: &[Arc<BeliefSummary>]) -> BTreeSet<String> {
     let describe = |belief: &Arc<BeliefSummary>| {
-        let episodes = belief.episodes().join(" ");
+        let episodes = super::episodes_of(belief).iter().join(" ");
         format!(
             "{:.4} {:?} {episodes}",
             belief.confidence(),

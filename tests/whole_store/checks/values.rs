@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use consilience::{BeliefHit, BeliefSummary, Error, Pattern, Space, Tenant, Text};
 use itertools::Itertools;
 
-use super::note_id;
+use super::{episodes_of, note_id};
 use crate::whole_store::node::Node;
 use crate::whole_store::oracle::{Opinion, Oracle, Subject, id_of, number_of, words_of};
 use crate::whole_store::plan::{TENANTS, TOPICS};
@@ -25,8 +25,8 @@ pub fn check_values(node: &Node, tenant: usize, oracle: &Oracle) -> Result<(), E
 
     let mut topics = Vec::new();
     for belief in beliefs.iter() {
-        let episodes = belief
-            .episodes()
+        let episodes = episodes_of(belief)
+            .iter()
             .map(|id| number_of(id.as_str()))
             .collect_vec();
         let first = oracle.episodes[episodes[0]];
@@ -43,10 +43,10 @@ pub fn check_values(node: &Node, tenant: usize, oracle: &Oracle) -> Result<(), E
             episodes.len(),
             "{node}: a count is wrong"
         );
-        let sample: BTreeSet<_> = belief.sample().collect();
+        let sample: BTreeSet<_> = belief.sample().cloned().collect();
         assert!(
-            sample.len() == episodes.len().min(100)
-                && sample.is_subset(&belief.episodes().collect()),
+            sample.len() == episodes.len().min(consilience_crdt::model::sample_size())
+                && sample.is_subset(&episodes_of(belief)),
             "{node}: a sample is wrong"
         );
         assert_summary(node, &belief.pattern);
@@ -125,7 +125,7 @@ fn check_belief(
         hits.retain(|hit| {
             let lacks_embedding =
                 hit.belief.embedding().is_empty() || belief.embedding().is_empty();
-            let mut cited = hit.belief.episodes();
+            let mut cited = episodes_of(&hit.belief).into_iter();
             is_plain
                 || !lacks_embedding
                 || hit.belief.id() == belief.id()

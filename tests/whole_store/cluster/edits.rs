@@ -8,6 +8,7 @@ use std::time::Duration;
 use consilience::{BeliefSummary, Error, Observation, PatternId};
 
 use super::{Cluster, choose};
+use crate::whole_store::checks::episodes_of;
 use crate::whole_store::checks::{check_files, check_tenant, note_id, opinions};
 use crate::whole_store::node::time_of;
 use crate::whole_store::oracle::Promise::{
@@ -151,7 +152,7 @@ impl Cluster {
         if self.step.is_multiple_of(4) && !self.has_damage {
             let served = || {
                 let evidence = |belief: &Arc<BeliefSummary>| {
-                    let episodes: BTreeSet<_> = belief.episodes().cloned().collect();
+                    let episodes = episodes_of(belief);
                     (belief.embedding().is_empty(), episodes)
                 };
                 engine
@@ -221,7 +222,9 @@ impl Cluster {
             if self.oracle.is_plain_but_for_deletions(tenant, subject) && !node.is_failing() {
                 // A report reaches a belief without an embedding only if it has all its episodes.
                 let is_reported = |belief: &&Arc<BeliefSummary>| {
-                    let mut cited = belief.episodes().map(|id| number_of(id.as_str()));
+                    let mut cited = episodes_of(belief)
+                        .into_iter()
+                        .map(|id| number_of(id.as_str()));
                     let is_found = |episode| episodes.contains(&episode);
                     if belief.embedding().is_empty() {
                         cited.all(is_found)

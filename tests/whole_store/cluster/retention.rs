@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use consilience::Error;
 
 use super::Cluster;
+use crate::whole_store::checks::episodes_of;
 use crate::whole_store::oracle::{Subject, number_of};
 use crate::whole_store::plan::{TENANTS, TOPICS};
 
@@ -44,7 +45,7 @@ impl Cluster {
     /// The episodes of all beliefs that a node serves.
     fn served(&self, node: usize, tenant: usize) -> Result<BTreeSet<usize>> {
         let beliefs = self.nodes[node].host().tenant(TENANTS[tenant])?.beliefs();
-        let episodes = beliefs.iter().flat_map(|belief| belief.episodes());
+        let episodes = beliefs.iter().flat_map(|belief| episodes_of(belief));
         Ok(episodes.map(|id| number_of(id.as_str())).collect())
     }
 
@@ -61,10 +62,10 @@ impl Cluster {
             .iter()
             .filter(|belief| !belief.embedding().is_empty());
         let admitted: BTreeSet<_> = with_embedding
-            .flat_map(|belief| belief.episodes())
+            .flat_map(|belief| episodes_of(belief))
             .collect();
-        let is_admitted = |id| {
-            let episode = number_of(consilience::EpisodeId::as_str(id));
+        let is_admitted = |id: &consilience::EpisodeId| {
+            let episode = number_of(id.as_str());
             let Subject::Topic(topic) = self.oracle.episodes[episode].subject else {
                 return false;
             };
@@ -79,7 +80,7 @@ impl Cluster {
             let is_remainder = matches!(space.get(belief.id())?, Some(pattern)
                 if erased.is_automatic_without_embedding(&pattern));
             assert!(
-                !(is_remainder && belief.episodes().all(is_admitted)),
+                !(is_remainder && episodes_of(belief).iter().all(is_admitted)),
                 "{node}: a report has not healed a belief\n{beliefs:?}"
             );
         }

@@ -1,23 +1,26 @@
-//! Large patterns, whose episodes the store packs or leaves out for its own use.
+//! Large patterns, whose episodes the store samples or leaves out for its own use.
 //!
-//! Such a pattern has an empty [`Pattern::episodes`], so it must not reach an application, or the
-//! rules of tombstones. The methods here work for both listed and packed episodes.
+//! [`Pattern::episodes`] of such a pattern is incomplete, so it must not reach an application, or
+//! the rules of tombstones.
 
 use std::collections::BTreeSet;
 use std::hint::black_box;
-use std::sync::Arc;
 
-use itertools::Either;
-
-use super::limits::PackingLimits;
-use super::packed::PackedEpisodes;
-use super::{EpisodeForm, Pattern};
+use super::limits::SampleLimits;
+use super::{Edit, EpisodeForm, Pattern};
+use crate::model::description::quote::Quote;
 use crate::model::ids::EpisodeId;
 
 /// Returns the number of episodes above which a pattern is large.
 #[inline]
 pub fn large_episodes() -> usize {
-    PackingLimits::current().large_pattern
+    SampleLimits::current().large_pattern
+}
+
+/// Returns the number of episodes in a sample.
+#[inline]
+pub fn sample_size() -> usize {
+    SampleLimits::current().sample
 }
 
 // These methods serve the library, and are not part of its API.
@@ -30,27 +33,53 @@ impl Pattern {
 
     /// Whether [`Pattern::episodes`] has all episodes.
     pub fn is_whole(&self) -> bool {
-        matches!(self.sources.form, EpisodeForm::Listed)
+        self.sources.form.is_listed()
     }
 
-    /// Packs the episodes of a large pattern. Without an embedding, tombstones are matched by the
-    /// episodes, so those stay listed.
-    pub fn pack(&mut self) {
-        if self.is_whole() && self.is_large() && self.embedding.is_some() {
-            let mut packed = PackedEpisodes::default();
-            packed.extend(&std::mem::take(&mut self.episodes));
-            self.sources.form = EpisodeForm::Packed(packed);
+    /// Reduces a large pattern to a [sample](EpisodeForm::Sampled). A pattern stays whole if it has
+    /// no embedding, because tombstones are then matched by the episodes, or if it was redacted,
+    /// because the store then counts other episodes.
+    pub fn sample(&mut self) {
+        let may_be_sampled = self.embedding.is_some() && !self.sources.is_redacted;
+        if may_be_sampled && self.is_whole() && self.is_large() {
+            self.sources.form = EpisodeForm::Sampled(self.episodes.len());
+            self.trim_sample();
+            if let Some(manual) = &mut self.sources.manual_episodes {
+                manual.clear();
+            }
         }
     }
 
-    /// Undoes [`Pattern::pack`].
-    pub fn unpack(self: &mut Arc<Self>) {
-        if let Some(packed) = self.packed() {
-            let episodes: BTreeSet<_> = packed.iter().collect();
-            let pattern = Arc::make_mut(self);
-            pattern.episodes = episodes;
-            pattern.sources.form = EpisodeForm::Listed;
+    /// Applies the episodes of an edit to a sample of `count` episodes. Returns `None` if the
+    /// pattern has to be read again instead.
+    pub(super) fn edit_sample(&mut self, count: usize, edit: &Edit) -> Option<()> {
+        // What takes the place of a removed episode is not in the sample.
+        if !edit.removed.is_disjoint(&self.episodes) || !edit.removed.is_disjoint(&edit.added) {
+            return None;
         }
+
+        let count = (count + edit.added.len()).checked_sub(edit.removed.len())?;
+        self.sources.form = EpisodeForm::Sampled(count);
+        self.episodes.extend(edit.added.iter().cloned());
+        self.trim_sample();
+        Some(())
+    }
+
+    fn trim_sample(&mut self) {
+        let Some(lowest) = self.episodes.iter().nth_back(sample_size() - 1).cloned() else {
+            return;
+        };
+        let mut sample = self.episodes.split_off(&lowest);
+        sample.extend(&self.quoted_episodes() & &self.episodes);
+        self.episodes = sample;
+    }
+
+    /// Returns the episodes that the texts quote, whether or not the pattern cites them.
+    pub fn quoted_episodes(&self) -> BTreeSet<EpisodeId> {
+        let quotes = self.texts().filter_map(|text| Quote::parse(text));
+        quotes
+            .flat_map(|quote| EpisodeId::new(&quote.episode))
+            .collect()
     }
 
     /// Loads the listed episodes into the CPU cache, before they are cloned. These reads overlap,
@@ -60,64 +89,15 @@ impl Pattern {
         black_box(counts.sum::<usize>());
     }
 
+    /// The number of all episodes, also of a sampled pattern.
     pub fn episode_count(&self) -> usize {
-        self.packed()
-            .map_or(self.episodes.len(), PackedEpisodes::len)
-    }
-
-    pub fn cites(&self, episode: &str) -> bool {
-        match self.packed() {
-            Some(packed) => packed.contains(episode),
-            None => self.episodes.contains(episode),
-        }
-    }
-
-    pub fn any_episode(&self, mut test: impl FnMut(&str) -> bool) -> bool {
-        match self.packed() {
-            Some(packed) => packed.any(test),
-            None => self.episodes.iter().any(|id| test(id.as_str())),
-        }
-    }
-
-    pub fn episodes_ascending(&self) -> impl Iterator<Item = EpisodeId> {
-        match self.packed() {
-            Some(packed) => Either::Left(packed.iter()),
-            None => Either::Right(self.episodes.iter().cloned()),
-        }
-    }
-
-    pub fn episodes_descending(&self) -> impl Iterator<Item = EpisodeId> {
-        match self.packed() {
-            Some(packed) => Either::Left(packed.iter_descending()),
-            None => Either::Right(self.episodes.iter().rev().cloned()),
-        }
-    }
-
-    /// See `PackedEpisodes::added_to_highest`. Returns `None` unless both patterns are packed.
-    pub fn added_to_highest(&self, earlier: &Self, count: usize) -> Option<Vec<EpisodeId>> {
-        self.packed()?.added_to_highest(earlier.packed()?, count)
-    }
-
-    /// Returns the episodes that `other` does not cite, in any order.
-    pub fn episodes_not_in(&self, other: &Self) -> Vec<EpisodeId> {
-        match (self.packed(), other.packed()) {
-            (Some(own), Some(theirs)) => own.difference(theirs),
-            (None, None) => self.episodes.difference(&other.episodes).cloned().collect(),
-            _ => self
-                .episodes_ascending()
-                .filter(|id| !other.cites(id.as_str()))
-                .collect(),
-        }
-    }
-
-    fn packed(&self) -> Option<&PackedEpisodes> {
         debug_assert!(
             self.sources.form != EpisodeForm::Omitted,
             "the episodes were not read"
         );
-        match &self.sources.form {
-            EpisodeForm::Packed(packed) => Some(packed),
-            EpisodeForm::Listed | EpisodeForm::Omitted => None,
+        match self.sources.form {
+            EpisodeForm::Sampled(count) => count,
+            EpisodeForm::Listed | EpisodeForm::Omitted => self.episodes.len(),
         }
     }
 }

@@ -1,29 +1,28 @@
-//! The sizes from which the episodes of a pattern are packed.
+//! The sizes from which the store keeps only a sample of a pattern's episodes in memory.
 
 use std::cell::Cell;
 
-/// How the episodes of large patterns are held in memory. The limits affect no result, so tests
-/// lower them to reach that code with little data.
+/// How the episodes of large patterns are held in memory. Tests lower the limits to reach that code
+/// with little data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PackingLimits {
+pub struct SampleLimits {
     /// A pattern with more episodes is large.
     pub large_pattern: usize,
-    /// The most packed episodes in one chunk.
-    pub chunk: usize,
+    /// The number of episodes in a sample.
+    pub sample: usize,
 }
 
 thread_local! {
-    static CURRENT: Cell<PackingLimits> = const { Cell::new(PackingLimits::DEFAULT) };
+    static CURRENT: Cell<SampleLimits> = const { Cell::new(SampleLimits::DEFAULT) };
 }
 
-impl PackingLimits {
+impl SampleLimits {
     /// The limits outside of tests.
     pub const DEFAULT: Self = Self {
         // Reading a larger pattern takes longer than a job of the writer thread.
         large_pattern: 256,
-        // At 8,000 UUIDs, copying the changed chunks then takes about as long as sharing the
-        // others.
-        chunk: if cfg!(test) { 4 } else { 512 },
+        // The summary of a belief promises this number.
+        sample: 100,
     };
 
     /// Returns the limits of this thread. Without the feature `internals`, they are the default.

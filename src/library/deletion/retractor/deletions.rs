@@ -97,6 +97,14 @@ impl Deletions {
         Ok(())
     }
 
+    /// Whether every episode in `deleted` has been retracted from the space as it is now.
+    pub fn are_applied(&self, deleted: &Arc<Erased>, writer: &Writer) -> bool {
+        let unchanged_since = writer.space(&self.space).map(|view| view.unchanged_since);
+        let is_current = matches!((self.cursor, unchanged_since), (Some(cursor), Some(since))
+            if cursor.position() >= since);
+        is_current && self.queued.is_empty() && Arc::ptr_eq(deleted, &self.covered)
+    }
+
     fn is_tombstone(&self) -> bool {
         self.space == self.sentinels.space
     }
@@ -237,13 +245,14 @@ impl Deletions {
             _ => writer.all_ids(&self.space)?,
         };
         ids.retain(|id| !(self.is_tombstone() && is_sentinel(id)));
+        if let Some(sought) = new.sought() {
+            for (id, cited) in writer.cited_by_each(&self.space, ids, sought)? {
+                self.queue(id, cited);
+            }
+            return Ok(());
+        }
         for id in ids {
-            if let Some(sought) = new.sought() {
-                let cited = writer.cited(&self.space, &id, sought)?;
-                if !cited.is_empty() {
-                    self.queue(id, cited);
-                }
-            } else if let Some(pattern) = writer.get_readable(&self.space, &id)?
+            if let Some(pattern) = writer.get_readable(&self.space, &id)?
                 && new.affect(&pattern, None)
             {
                 self.queued.insert(id, Suspects::All);
@@ -286,7 +295,11 @@ pub fn must_disappear(
     }
 
     let is_live = |id: &PatternId| match writer.get_with(&series.space, id, detail) {
-        Ok(Some(part)) => Ok(!part.is_whole() || part.any_episode(|id| !erased.is_deleted(id))),
+        Ok(Some(part)) => Ok(!part.is_whole()
+            || part
+                .episodes
+                .iter()
+                .any(|id| !erased.is_deleted(id.as_str()))),
         Ok(None) => Ok(false),
         // A repair may restore the episodes of a damaged part.
         Err(error) if error.kind() == ErrorKind::Damaged => Ok(true),

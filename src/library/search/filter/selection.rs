@@ -32,7 +32,7 @@ impl PatternSelection {
     }
 
     pub fn includes(&self, pattern: &Pattern) -> bool {
-        self.episodes.iter().all(|id| pattern.cites(id.as_str())) && self.filter.matches(pattern)
+        self.episodes.is_subset(&pattern.episodes) && self.filter.matches(pattern)
     }
 
     /// Returns a superset of the selected documents, or `None` if the index cannot rule out any.

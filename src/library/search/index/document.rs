@@ -41,7 +41,7 @@ impl Document {
 
         let mut episodes = Vec::new();
         if pattern.is_large() {
-            // Its blocks already are an index by episode. Without its time either, the document
+            // The table of episodes already lists it. Without its time either, the document
             // stays valid while the pattern grows.
             document.add_key(keys::LARGE, &[]);
             pattern.episodes.clear();

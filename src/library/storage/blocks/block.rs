@@ -1,142 +1,130 @@
-//! One block of a large pattern: the `(episode, dot)` pairs in a range of episodes.
+//! One block of a large pattern: some of its pairs, in order of arrival.
 //!
-//! The key of a block ends with the exclusive end of its range, so the first block after an
-//! episode holds all pairs of that episode. The row is a `MessagePack` array:
+//! The key of a block ends with its number. The row is a `MessagePack` array:
 //!
 //! ```text
-//! start   the inclusive start of the range, which is the end of the previous block
 //! actors  the distinct actors of the pairs
-//! pairs   sorted arrays of an episode, an index into `actors`, and a counter
+//! pairs   arrays of an episode, an index into `actors`, and a counter
 //! ```
+//!
+//! An episode is a string, or 16 bytes if it is a UUID in lower case and with hyphens.
 
-use std::io;
+use std::borrow::Borrow;
+use std::{fmt, io};
 
 use consilience_crdt::model::codec::{encode, read};
-use consilience_crdt::model::{Actor, Dot};
-use itertools::Itertools;
-use serde_bytes::Bytes;
+use consilience_crdt::model::{Actor, Dot, EpisodeId};
+use serde::de::{self, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use twox_hash::XxHash64;
+use uuid::Uuid;
+use uuid::fmt::Hyphenated;
 
-use crate::storage::index::rows::{BLOCK_PREFIX_LENGTH, damaged};
-
-/// The end of a pattern's last block. It follows every episode, because UTF-8 has no such byte.
-pub const LAST_END: &[u8] = &[0xff];
-/// The longest end of a range. A checkpoint cannot hold a key of more than 255 bytes.
-/// Episodes that agree in this many bytes share one block, however large it gets.
-const END_MAX: usize = u8::MAX as usize - BLOCK_PREFIX_LENGTH;
-/// About how many bytes a pair takes in addition to its episode.
-const PAIR_OVERHEAD: usize = 7;
+use crate::storage::index::rows::damaged;
 
 /// An episode, and the dot of an entry that cites it.
-pub type Pair<'a> = (&'a str, Dot);
-type Fields<'a> = (&'a Bytes, Vec<Actor>, Vec<(&'a str, usize, u64)>);
+pub type Pair = (EpisodeId, Dot);
 
-/// A block as the index stores it.
-#[derive(PartialEq, Eq)]
-pub struct EncodedBlock {
-    pub end: Vec<u8>,
-    pub row: Vec<u8>,
-}
+/// The sealed blocks of a pattern as the index stores them, each with its number.
+pub type EncodedBlocks = Vec<(u32, Vec<u8>)>;
 
-/// The sorted pairs whose episodes are in `start..end`.
-pub struct Block<'a> {
-    pub start: &'a [u8],
-    pub end: &'a [u8],
-    pub pairs: Vec<Pair<'a>>,
-}
+/// Stands for a block if the pair stays in the row of its pattern. Blocks are numbered from 1.
+pub const IN_ROW: u32 = 0;
 
-impl EncodedBlock {
-    /// Decodes a block that has to cover the episodes from `from` on, and fails if it starts later.
-    pub fn decode(&self, from: &[u8]) -> io::Result<Block<'_>> {
-        let (start, actors, fields): Fields<'_> = read(&self.row).map_err(damaged)?;
-        if **start > *from {
-            return Err(missing_block());
+/// An episode in its stored form.
+pub struct Packed<T>(pub T);
+
+impl<T: Borrow<EpisodeId>> Serialize for Packed<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let text = self.0.borrow().as_str();
+        if text.len() == Hyphenated::LENGTH
+            && !text.bytes().any(|byte| byte.is_ascii_uppercase())
+            && let Ok(uuid) = Uuid::try_parse(text)
+        {
+            return serializer.serialize_bytes(uuid.as_bytes());
         }
-
-        let mut pairs = Vec::with_capacity(fields.len() + 1);
-        for (episode, index, counter) in fields {
-            let Some(&actor) = actors.get(index) else {
-                return Err(damaged("a block refers to an unknown actor"));
-            };
-            pairs.push((episode, Dot { actor, counter }));
-        }
-        Ok(Block {
-            start,
-            end: &self.end,
-            pairs,
-        })
+        serializer.serialize_str(text)
     }
+}
+
+impl<'de> Deserialize<'de> for Packed<EpisodeId> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(PackedVisitor).map(Self)
+    }
+}
+
+struct PackedVisitor;
+
+impl Visitor<'_> for PackedVisitor {
+    type Value = EpisodeId;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an episode")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<EpisodeId, E> {
+        EpisodeId::new(text).map_err(E::custom)
+    }
+
+    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<EpisodeId, E> {
+        let uuid = Uuid::from_slice(bytes).map_err(E::custom)?.hyphenated();
+        self.visit_str(uuid.encode_lower(&mut Uuid::encode_buffer()))
+    }
+}
+
+pub fn encode_block(pairs: &[Pair]) -> Vec<u8> {
+    let mut actors: Vec<Actor> = pairs.iter().map(|(_, dot)| dot.actor).collect();
+    actors.sort_unstable();
+    actors.dedup();
+    let fields = pairs.iter().map(|(episode, dot)| {
+        let index = actors.partition_point(|actor| *actor < dot.actor);
+        (Packed(episode), index, dot.counter)
+    });
+    encode(&(&actors, fields.collect::<Vec<_>>()))
+}
+
+pub fn decode_block(row: &[u8]) -> io::Result<Vec<Pair>> {
+    type Fields = (Vec<Actor>, Vec<(Packed<EpisodeId>, usize, u64)>);
+    let (actors, fields): Fields = read(row).map_err(damaged)?;
+    let pair = |(Packed(episode), index, counter)| match actors.get::<usize>(index) {
+        Some(&actor) => Ok((episode, Dot { actor, counter })),
+        None => Err(damaged("a block refers to an unknown actor")),
+    };
+    fields.into_iter().map(pair).collect()
 }
 
 /// The checksum of a set of pairs. XOR with the checksum of one pair adds or removes that pair.
-pub fn checksum<'a>(pairs: impl IntoIterator<Item = &'a Pair<'a>>) -> u64 {
+pub fn checksum<'a>(pairs: impl IntoIterator<Item = &'a Pair>) -> u64 {
     pairs.into_iter().fold(0, |sum, (episode, dot)| {
         let seed = XxHash64::oneshot(dot.actor.0, &dot.counter.to_le_bytes());
-        sum ^ XxHash64::oneshot(seed, episode.as_bytes())
+        sum ^ XxHash64::oneshot(seed, episode.as_str().as_bytes())
     })
 }
 
-pub fn missing_block() -> io::Error {
-    damaged("a block of a large pattern is missing")
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// The number of distinct episodes in sorted pairs.
-pub fn count_episodes(pairs: &[Pair<'_>]) -> usize {
-    pairs.iter().map(|(episode, _)| episode).dedup().count()
-}
-
-impl<'a> Block<'a> {
-    /// Appends this block to `encoded`, halving it until each part has about `bytes_max` or less.
-    pub fn encode_into(mut self, bytes_max: usize, encoded: &mut Vec<EncodedBlock>) {
-        let lengths = self.pairs.iter().map(|(episode, _)| episode.len());
-        let bytes = lengths.sum::<usize>() + PAIR_OVERHEAD * self.pairs.len();
-        if bytes > bytes_max
-            && let Some((at, separator)) = self.split_point()
-        {
-            let upper = Self {
-                start: separator,
-                end: self.end,
-                pairs: self.pairs.split_off(at),
+    #[test]
+    fn only_the_usual_spelling_of_a_uuid_is_stored_as_bytes() {
+        let uuid = "67e55044-10b1-426f-9247-bb680e5fe0c8";
+        let length = |text: &str| {
+            let dot = Dot {
+                actor: Actor(1),
+                counter: 1,
             };
-            self.end = separator;
-            self.encode_into(bytes_max, encoded);
-            upper.encode_into(bytes_max, encoded);
-        } else {
-            encoded.push(self.encode());
-        }
-    }
-
-    /// Finds the index nearest to the middle at which the pairs can be split, and the shortest
-    /// prefix of the episode there that sorts after the previous one.
-    fn split_point(&self) -> Option<(usize, &'a [u8])> {
-        let middle = self.pairs.len().div_ceil(2);
-        let mut candidates = (middle..self.pairs.len()).interleave((1..middle).rev());
-        candidates.find_map(|at| {
-            let lower = self.pairs[at - 1].0.as_bytes();
-            let upper = self.pairs[at].0.as_bytes();
-            let common = lower.iter().zip(upper).take_while(|(a, b)| a == b).count();
-            // Two pairs of the same episode have no separator.
-            let separator = upper.get(..=common)?;
-            (separator.len() <= END_MAX).then_some((at, separator))
-        })
-    }
-
-    fn encode(&self) -> EncodedBlock {
-        let is_in_range = |pair: &Pair<'_>| (self.start..self.end).contains(&pair.0.as_bytes());
-        debug_assert!(self.pairs.is_sorted() && self.pairs.iter().all(is_in_range));
-
-        let mut actors: Vec<Actor> = self.pairs.iter().map(|(_, dot)| dot.actor).collect();
-        actors.sort_unstable();
-        actors.dedup();
-        let pairs = self.pairs.iter().map(|(episode, dot)| {
-            let index = actors.partition_point(|actor| *actor < dot.actor);
-            (*episode, index, dot.counter)
-        });
-        let pairs = pairs.collect();
-
-        EncodedBlock {
-            end: self.end.to_vec(),
-            row: encode::<Fields<'_>>(&(Bytes::new(self.start), actors, pairs)),
+            let pairs = [(EpisodeId::new(text).unwrap(), dot)];
+            let row = encode_block(&pairs);
+            assert_eq!(decode_block(&row).unwrap(), pairs);
+            row.len()
+        };
+        assert_eq!(length(uuid) + 20, length(&uuid.to_uppercase()));
+        for other in [
+            uuid.replace('-', ""),
+            uuid.replace('-', "0"),
+            "x".repeat(16),
+        ] {
+            assert!(length(&other) >= length(uuid) - 1);
         }
     }
 }

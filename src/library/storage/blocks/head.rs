@@ -9,11 +9,17 @@ use std::collections::BTreeSet;
 use std::io;
 
 use consilience_crdt::model::codec::{encoded_length, read, split_value, with_encoding};
-use consilience_crdt::model::{Digest, Dot, Entries, Entry, Omitted, PatternId, Size};
+use consilience_crdt::model::{
+    Digest, Dot, Entries, Entry, EpisodeId, Omitted, PatternId, Size, large_episodes,
+};
 use consilience_crdt::replica::{Excerpt, Leaf, Places, Position, Stored, pattern_size};
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 
+use super::block::{EncodedBlocks, IN_ROW, Pair, checksum, decode_block, encode_block};
+use super::sample::Bounds;
 use crate::storage::index::rows::damaged;
+use crate::tombstone::is_flag;
 
 /// The first byte of an array of three values.
 const SMALL_PATTERN: u8 = 0x93;
@@ -24,8 +30,8 @@ pub enum Row {
     Head(Head),
 }
 
-/// A large pattern without its episodes.
-#[derive(Serialize, Deserialize)]
+/// A large pattern without its sealed blocks.
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Head {
     pub pattern: PatternId,
     /// The entries with an opinion or a description, without their episodes.
@@ -45,6 +51,13 @@ pub struct Head {
     /// From this log position on, the only changes are events that name the episodes which they
     /// remove, and that change no description. A stored position may be later than necessary.
     pub editable_since: Position,
+    /// The flags of a tombstone and the open block, encoded like one block.
+    pub(super) open: ByteBuf,
+    /// The number of the open block, which exceeds those of the sealed ones.
+    pub(super) open_number: u32,
+    /// The number of pairs that no engine has written.
+    pub(super) manual_pairs: usize,
+    pub(super) sample: Bounds,
 }
 
 impl Row {
@@ -89,34 +102,94 @@ impl Row {
     }
 }
 
+/// Whether the table lists the episodes of a small pattern.
+pub fn is_listed(small: &Stored) -> bool {
+    let entries = &small.entries;
+    entries.iter().any(|(dot, _)| dot.actor.is_engine())
+        && entries.descriptions().any(|each| each.embedding.is_some())
+}
+
+/// The episodes that the table lists for a small pattern.
+pub fn listed_episodes(small: Option<&Stored>) -> BTreeSet<&EpisodeId> {
+    let listed = small.filter(|small| is_listed(small));
+    let entries = listed.into_iter().flat_map(|small| small.entries.iter());
+    entries.flat_map(|(_, entry)| &entry.episodes).collect()
+}
+
 fn truncated() -> io::Error {
     damaged("a row is truncated")
 }
 
 impl Head {
-    /// Creates the head for a pattern whose blocks have this count and checksum.
-    pub(super) fn new(
-        stored: &Stored,
-        episode_count: usize,
-        checksum: u64,
-        editable_since: Position,
-    ) -> Self {
-        let mut head = Self {
-            pattern: stored.pattern.clone(),
+    /// Returns the head of a pattern without any entry.
+    pub(super) fn empty(pattern: &PatternId) -> Self {
+        Self {
+            pattern: pattern.clone(),
             entries: Entries::default(),
-            contents: stored.contents.clone(),
+            contents: Places::new(),
             citing: BTreeSet::new(),
-            episode_count,
+            episode_count: 0,
             episode_bytes: 0,
-            checksum,
-            digest: Some(stored.digest),
-            editable_since,
-        };
-        for (dot, entry) in stored.entries.iter() {
-            head.add_entry(dot, entry);
+            checksum: 0,
+            digest: None,
+            editable_since: 0,
+            open: encode_block(&[]).into(),
+            open_number: IN_ROW + 1,
+            manual_pairs: 0,
+            sample: Bounds::default(),
         }
-        head.episode_bytes = encoded_length(&stored.entries) - encoded_length(&head.entries);
-        head
+    }
+
+    /// Takes everything but the episodes from `stored`, whose pairs the blocks must have.
+    pub(super) fn describe(&mut self, stored: &Stored) {
+        self.entries = Entries::default();
+        self.citing.clear();
+        for (dot, entry) in stored.entries.iter() {
+            self.add_entry(dot, entry);
+        }
+        self.contents.clone_from(&stored.contents);
+        self.digest = Some(stored.digest);
+        self.episode_bytes = encoded_length(&stored.entries) - encoded_length(&self.entries);
+    }
+
+    /// Whether [`Pattern::sample`](consilience_crdt::model::Pattern::sample) would drop episodes.
+    pub fn can_be_sampled(&self) -> bool {
+        let mut descriptions = self.entries.descriptions();
+        self.episode_count > large_episodes()
+            && descriptions.any(|description| description.embedding.is_some())
+    }
+
+    /// Whether the block with this number has a row of its own.
+    pub(super) fn is_sealed(&self, block: u32) -> bool {
+        block != IN_ROW && block < self.open_number
+    }
+
+    /// Returns the flags and the open block, each with the number that the table has for it.
+    pub(super) fn open_blocks(&self) -> io::Result<[(u32, Vec<Pair>); 2]> {
+        let pairs = decode_block(&self.open)?.into_iter();
+        let (flags, open) = pairs.partition(|(episode, _)| is_flag(episode));
+        Ok([(IN_ROW, flags), (self.open_number, open)])
+    }
+
+    /// Decodes and verifies all pairs of the pattern, given its sealed `blocks`.
+    pub(super) fn pairs(&self, blocks: &EncodedBlocks) -> io::Result<Vec<Pair>> {
+        let mut pairs = Vec::with_capacity(self.episode_count);
+        for (_, row) in blocks {
+            pairs.append(&mut decode_block(row)?);
+        }
+        pairs.append(&mut decode_block(&self.open)?);
+        self.check(&pairs)?;
+        Ok(pairs)
+    }
+
+    /// Fails unless these are all pairs of the pattern.
+    pub(super) fn check<'a>(&self, pairs: impl IntoIterator<Item = &'a Pair>) -> io::Result<()> {
+        if checksum(pairs) != self.checksum {
+            return Err(damaged(
+                "the blocks of a large pattern do not match its head",
+            ));
+        }
+        Ok(())
     }
 
     /// Adds the opinion and the description of an entry, if it has either.

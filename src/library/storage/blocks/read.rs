@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::ops::Bound;
 
 use consilience_crdt::model::codec::entries_digest;
-use consilience_crdt::model::{Entries, EpisodeId, Key};
+use consilience_crdt::model::{Actor, Dot, Entries, EpisodeId, SpaceName, sample_size};
 use consilience_crdt::replica::{Excerpt, Leaf, Stored};
 
-use super::block::{EncodedBlock, LAST_END, Pair, checksum, missing_block};
+use super::block::{EncodedBlocks, Pair, decode_block};
+use super::edit::Editor;
 use super::head::{Head, Row};
-use crate::storage::index::rows::{self, Kind, damaged};
-use crate::storage::index::{Batch, Index, Visit, scan_with_changes};
+use super::rows::PatternRows;
+use super::sample::Sample;
+use crate::tombstone::ANY_EVIDENCE;
 
 /// Looking up an episode costs about as much as reading this many in sequence.
 const EPISODES_PER_LOOKUP: usize = 8;
@@ -30,65 +31,27 @@ pub enum Detail {
     /// Like `Head` for more than [`large_episodes`](consilience_crdt::model::large_episodes), and
     /// otherwise like `Episodes`.
     FewEpisodes,
+    /// Only the [highest](sample_size) episodes of a pattern that
+    /// [can be sampled](consilience_crdt::model::Pattern::sample), and otherwise like `Episodes`.
+    Sample,
     /// The exact entries.
     Entries,
 }
 
-/// The rows of one pattern in an index.
-pub struct PatternRows<'a> {
-    pub(super) index: &'a dyn Index,
-    /// Changes that the index does not have yet.
-    staged: &'a Batch,
-    space: u16,
-    key: Key,
-}
-
-/// A copy of all rows of a large pattern.
+/// A copy of the head and the blocks of a large pattern.
 pub struct LargePattern {
     head: Head,
-    blocks: Vec<EncodedBlock>,
+    blocks: EncodedBlocks,
 }
 
-impl<'a> PatternRows<'a> {
-    pub fn new(index: &'a dyn Index, space: u16, key: Key) -> Self {
-        static NOTHING: Batch = Batch::new();
-        Self {
-            index,
-            staged: &NOTHING,
-            space,
-            key,
-        }
-    }
-
-    /// Reads the rows as if `staged` had been applied to the index.
-    pub fn with_staged(self, staged: &'a Batch) -> Self {
-        Self { staged, ..self }
-    }
-
-    pub(super) fn row_key(&self) -> Vec<u8> {
-        rows::key(Kind::Pattern, self.space, &self.key.0)
-    }
-
-    pub(super) fn block_key(&self, end: &[u8]) -> Vec<u8> {
-        rows::block_key(self.space, &self.key, end)
-    }
-
+impl PatternRows<'_> {
     /// Reads a small pattern, or the head of a large one.
     pub fn row(&self) -> io::Result<Option<Row>> {
-        self.decode_row(Row::decode)
+        self.space.decode(&self.row_key(), Row::decode)
     }
 
     pub fn leaf(&self) -> io::Result<Option<Leaf>> {
-        self.decode_row(Row::decode_leaf)
-    }
-
-    fn decode_row<T>(&self, decode: fn(&[u8]) -> io::Result<T>) -> io::Result<Option<T>> {
-        let key = self.row_key();
-        let decode = |row: Option<&[u8]>| row.map(decode).transpose();
-        match self.staged.get(&*key) {
-            Some(staged) => decode(staged.as_deref()),
-            None => decode(self.index.get(&key)?.as_deref()),
-        }
+        self.space.decode(&self.row_key(), Row::decode_leaf)
     }
 
     /// Reads the whole pattern.
@@ -100,36 +63,69 @@ impl<'a> PatternRows<'a> {
         }
     }
 
-    /// See [`Storage::excerpt`](consilience_crdt::replica::Storage::excerpt).
-    pub fn excerpt(&self, sought: &BTreeSet<EpisodeId>) -> io::Result<Option<Excerpt>> {
+    /// See [`Storage::excerpt`](consilience_crdt::replica::Storage::excerpt). The result also has
+    /// the [flags](crate::tombstone::is_flag) of a tombstone, and its highest episode if
+    /// [`ANY_EVIDENCE`] is sought.
+    pub fn excerpt(
+        &self,
+        name: &SpaceName,
+        sought: &BTreeSet<EpisodeId>,
+    ) -> io::Result<Option<Excerpt>> {
         let mut head = match self.row()? {
-            Some(Row::Head(head)) => head,
+            Some(Row::Head(head)) if !sought.is_empty() => head,
             row => return Ok(row.map(Row::into_excerpt)),
         };
         if sought.len() > CHEAP_LOOKUPS.max(head.episode_count / EPISODES_PER_LOOKUP) {
             return self.with_blocks(head)?.decode(Detail::Entries).map(Some);
         }
 
-        for episode in sought {
-            self.add_first_from(episode.as_str(), &mut head)?;
+        let mut highest = None;
+        if sought.contains(ANY_EVIDENCE) {
+            highest = self.highest(&head, 1)?.and_then(|mut only| only.pop_last());
         }
+        let mut editor = Editor::new(*self, name, head.clone())?;
+        let mut pairs = editor.flags().to_vec();
+        for episode in sought.iter().chain(&highest) {
+            pairs.extend(editor.pairs_of(episode)?.into_iter().map(|(_, pair)| pair));
+        }
+
+        head.citing.extend(pairs.iter().map(|(_, dot)| dot.clone()));
+        add_pairs(&mut head.entries, pairs);
         Ok(Some(head.into_excerpt()))
     }
 
-    /// Adds the first episode at or after `sought`, if there is one, to the entries of `head`.
-    fn add_first_from(&self, sought: &str, head: &mut Head) -> io::Result<()> {
-        let mut from = sought.as_bytes().to_vec();
-        while from != LAST_END {
-            let encoded = self.block_of(&from)?;
-            let pairs = encoded.decode(&from)?.pairs;
-            let later = &pairs[pairs.partition_point(|(episode, _)| *episode < sought)..];
-            if let Some(first) = later.chunk_by(|a, b| a.0 == b.0).next() {
-                head.citing.extend(first.iter().map(|(_, dot)| dot.clone()));
-                return add_pairs(&mut head.entries, first.to_vec());
-            }
-            from = encoded.end;
+    /// Returns the pattern with only its highest episodes, as if one engine had cited them, and
+    /// a user too if any citation is manual. Returns `None` if the stored sample is too small.
+    pub fn sampled(&self, head: &Head) -> io::Result<Option<Excerpt>> {
+        debug_assert!(head.can_be_sampled());
+        let Some(highest) = self.highest(head, sample_size())? else {
+            return Ok(None);
+        };
+        let dot = |actor| Dot { actor, counter: 0 };
+        let mut excerpt = head.clone().into_excerpt();
+        if head.manual_pairs > 0 {
+            let any = highest.last().cloned();
+            excerpt.entries.add_episodes(dot(Actor(0)), any);
         }
-        Ok(())
+        let engine = Actor(0).engine_actor();
+        excerpt.entries.add_episodes(dot(engine), highest);
+        Ok(Some(excerpt))
+    }
+
+    /// Returns up to `count` of the highest episodes, or `None` if the sample has too few.
+    fn highest(&self, head: &Head, count: usize) -> io::Result<Option<BTreeSet<EpisodeId>>> {
+        let sample = Sample::read(self, &head.sample)?;
+        if sample.is_depleted(count) {
+            return Ok(None);
+        }
+
+        let mut episodes = sample.episodes;
+        let open = decode_block(&head.open)?.into_iter();
+        episodes.extend(open.map(|(id, _)| id).filter(|id| head.sample.include(id)));
+        while episodes.len() > count {
+            episodes.pop_first();
+        }
+        Ok(Some(episodes))
     }
 
     /// Copies the blocks that belong to `head`, without decoding or verifying them.
@@ -137,49 +133,12 @@ impl<'a> PatternRows<'a> {
         let blocks = self.blocks()?;
         Ok(LargePattern { head, blocks })
     }
-
-    pub(super) fn blocks(&self) -> io::Result<Vec<EncodedBlock>> {
-        self.blocks_after(&[], usize::MAX)
-    }
-
-    /// Reads the only block that can hold an episode.
-    pub(super) fn block_of(&self, episode: &[u8]) -> io::Result<EncodedBlock> {
-        let block = self.blocks_after(episode, 1)?.pop();
-        block.ok_or_else(missing_block)
-    }
-
-    /// Reads the first `count` blocks that end after `episode`.
-    fn blocks_after(&self, episode: &[u8], count: usize) -> io::Result<Vec<EncodedBlock>> {
-        let prefix = self.block_key(&[]);
-        let from = [&prefix, episode, &[0]].concat();
-        let staged = self
-            .staged
-            .range::<[u8], _>((Bound::Included(&*from), Bound::Unbounded))
-            .take_while(|(key, _)| key.starts_with(&prefix))
-            .map(|(key, row)| (key.clone(), row.clone()));
-
-        let mut blocks = Vec::new();
-        let scan = |visit: &mut Visit<'_>| self.index.scan(&prefix, &from, visit);
-        scan_with_changes(scan, staged, &mut |key, row| {
-            blocks.push(EncodedBlock {
-                end: key[prefix.len()..].to_vec(),
-                row: row.to_vec(),
-            });
-            Ok(blocks.len() < count)
-        })?;
-        Ok(blocks)
-    }
 }
 
 impl LargePattern {
     /// Verifies the blocks, and adds their episodes to the entries of the head.
     pub fn decode(self, detail: Detail) -> io::Result<Excerpt> {
-        let mut pairs = pairs_of(&self.blocks)?;
-        if checksum(&pairs) != self.head.checksum {
-            let message = "the blocks of a large pattern do not match its head";
-            return Err(damaged(message));
-        }
-
+        let mut pairs = self.head.pairs(&self.blocks)?;
         if detail != Detail::Entries {
             let mut pools = [None, None];
             for (_, dot) in &mut pairs {
@@ -189,7 +148,7 @@ impl LargePattern {
         }
 
         let mut excerpt = self.head.into_excerpt();
-        add_pairs(&mut excerpt.entries, pairs)?;
+        add_pairs(&mut excerpt.entries, pairs);
         excerpt.omitted = None;
         Ok(excerpt)
     }
@@ -207,31 +166,13 @@ impl LargePattern {
     }
 }
 
-/// Decodes all blocks of a pattern, and fails unless they cover every episode. Where two ranges
-/// overlap after an interrupted split, the first block counts.
-pub(super) fn pairs_of(blocks: &[EncodedBlock]) -> io::Result<Vec<Pair<'_>>> {
-    let mut pairs = Vec::new();
-    let mut covered: &[u8] = &[];
-    for block in blocks {
-        let decoded = block.decode(covered)?.pairs.into_iter();
-        pairs.extend(decoded.skip_while(|(episode, _)| episode.as_bytes() < covered));
-        covered = &block.end;
-    }
-
-    if covered != LAST_END {
-        return Err(missing_block());
-    }
-    Ok(pairs)
-}
-
 /// Adds each episode to the entry with its dot.
-pub(super) fn add_pairs(entries: &mut Entries, mut pairs: Vec<Pair<'_>>) -> io::Result<()> {
-    // The sort is stable, so the episodes of each entry stay sorted.
+pub fn add_pairs(entries: &mut Entries, mut pairs: Vec<Pair>) {
+    // The sort is stable, so the episodes of an event stay sorted.
     pairs.sort_by(|(_, a), (_, b)| a.cmp(b));
-    for entry in pairs.chunk_by(|(_, a), (_, b)| a == b) {
-        let episodes = entry.iter().map(|(episode, _)| EpisodeId::new(episode));
-        let episodes: Vec<_> = episodes.collect::<Result<_, _>>().map_err(damaged)?;
-        entries.add_episodes(entry[0].1.clone(), episodes);
+    let mut pairs = pairs.into_iter().peekable();
+    while let Some((_, dot)) = pairs.peek().cloned() {
+        let next = || Some(pairs.next_if(|(_, other)| *other == dot)?.0);
+        entries.add_episodes(dot.clone(), std::iter::from_fn(next));
     }
-    Ok(())
 }

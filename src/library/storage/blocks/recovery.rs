@@ -1,125 +1,155 @@
-//! Repairs the large patterns that a crash has left half written, before the log is replayed.
+//! Repairs the rows of episodes that a crash has left half written, before the log is replayed.
 //!
-//! A crash keeps a prefix of a commit in key order, and the replay repeats only the records after
-//! the index's position. Older pairs therefore have to survive in the index:
+//! A crash keeps a prefix of a commit in key order. The fingerprint of the log comes first and the
+//! position last, so only the records between the two can be half applied, and the steps of a merge.
+//! The replay repeats only the records after the position, so older pairs have to survive:
 //!
 //! - All blocks sort before all heads. A pattern that has just become large keeps its single row
 //!   until its blocks are complete.
-//! - The new blocks of a split sort before the old one, which keeps its pairs until they are
-//!   written.
+//! - A pair never moves between sealed blocks, and the old head keeps the pairs of its open block.
 //!
-//! So a **torn** pattern has its old head, and each range of episodes is either old or new. The
-//! repair undoes the pending events, and accepts the result only if it has the head's checksum.
+//! So a **torn** pattern has its old head, and each block is either old or new. The repair undoes
+//! the interrupted events, and accepts the result only if it has the head's checksum. It then
+//! derives the other rows of the space again, so that the replay never meets a half-written count.
 //!
 //! Otherwise the index is rebuilt. That covers damage, and the changes that cannot be undone
 //! because the log does not list their pairs: merges, forks and removals of whole entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 
 use consilience_crdt::model::codec::{key, read};
-use consilience_crdt::model::{Dot, EpisodeId, Key, Parts, SpaceName};
+use consilience_crdt::model::{Key, Parts, SpaceName};
 use consilience_crdt::replica::{Merge, Position, Record, Rule, Stored};
 
-use super::block::{EncodedBlock, Pair, checksum};
+use super::block::{EncodedBlocks, Pair, checksum, decode_block};
+use super::derive::corrections;
 use super::head::{Head, Row};
-use super::read::{PatternRows, add_pairs, pairs_of};
-use crate::storage::index::rows::{self, BLOCKS, Kind, damaged};
-use crate::storage::index::{Index, scan_kind};
+use super::read::add_pairs;
+use super::rows::{PatternRows, Rows};
+use super::table::has_table;
+use super::write::Context;
+use crate::storage::index::rows::{self, EpisodeRows, Kind, damaged};
+use crate::storage::index::{Batch, Index, MemoryIndex};
 use crate::storage::log::Log;
 
-/// The changes that the replay is going to make, which include those of an interrupted commit.
+/// The changes of the commits that the index may have applied in part.
 #[derive(Default)]
-struct Pending {
+pub struct Interrupted {
     /// By space number and key.
     patterns: BTreeMap<(u16, Key), Changes>,
-    /// The spaces in which a fork renames events.
-    forked: BTreeSet<u16>,
-    has_unreadable_record: bool,
+    /// The spaces in which any pattern may have changed, by a fork or an unreadable record.
+    whole_spaces: BTreeSet<u16>,
 }
 
-/// The pending changes to one pattern.
+/// The interrupted changes to one pattern.
 #[derive(Default)]
 struct Changes {
     /// The pairs that events add.
-    added: Vec<(EpisodeId, Dot)>,
+    added: Vec<Pair>,
     /// The pairs that events remove by name.
-    removed: Vec<(EpisodeId, Dot)>,
+    removed: Vec<Pair>,
     has_snapshot: bool,
 }
 
-/// Repairs the torn patterns of an index that covers the log up to `position`. Takes time in
-/// proportion to the patterns that later records change. After an error, rebuild the index.
-pub fn repair_torn_patterns(
+/// Repairs the spaces that `interrupted` has changed. Takes time in proportion to their episodes.
+/// After an error, rebuild the index.
+pub fn repair_torn_rows(
     index: &dyn Index,
     log: &Log,
-    position: Position,
+    interrupted: &Interrupted,
     spaces: &BTreeMap<u16, &SpaceName>,
 ) -> io::Result<()> {
     if !Rule::RepairTorn.holds() {
         return Ok(());
     }
 
-    let pending = Pending::find(index, log, position, spaces)?;
-    for (&(space, key), changes) in &pending.patterns {
-        let rows = PatternRows::new(index, space, key);
-        let blocks = rows.blocks()?;
-        let repaired = match rows.row()? {
-            Some(Row::Head(head)) if is_intact(&head, &blocks) => continue,
-            Some(Row::Head(mut head)) => {
-                match roll_back(&head, &blocks, changes) {
-                    Ok(pairs) => add_pairs(&mut head.entries, pairs)?,
-                    // The snapshot replaces the pattern anyway.
-                    Err(_) if changes.has_snapshot => {}
-                    Err(error) => return Err(error),
+    for (&number, name) in spaces {
+        let rows = Rows::new(index, number);
+        let keys = interrupted.patterns_of(index, number)?;
+        for key in &keys {
+            let rows = rows.pattern(*key);
+            let blocks = rows.blocks()?;
+            let repaired = match rows.row()? {
+                Some(Row::Head(head)) if is_intact(&head, &blocks) => continue,
+                Some(Row::Head(mut head)) => {
+                    let pairs = surviving_pairs(&head, &blocks);
+                    let pairs = interrupted.roll_back(&rows, pairs, head.checksum)?;
+                    add_pairs(&mut head.entries, pairs);
+                    Stored::new(&head.pattern, head.entries, head.contents)
                 }
-                Stored::new(&head.pattern, head.entries, head.contents)
-            }
-            _ if blocks.is_empty() => continue,
-            // The blocks are left over from an interrupted conversion.
-            Some(Row::Small(stored)) => Some(stored),
-            None => None,
-        };
+                _ if blocks.is_empty() => continue,
+                // The blocks are left over from an interrupted conversion.
+                Some(Row::Small(stored)) => Some(stored),
+                None => None,
+            };
+            index.apply(&lay_out(&rows, repaired.as_ref(), name, log)?)?;
+        }
 
-        let mut updates = Vec::new();
-        rows.replace(repaired.as_ref(), true, log.end(), &mut updates)?;
-        index.apply(&updates.into_iter().collect())?;
+        // The table sorts before the other rows of episodes.
+        if !keys.is_empty() && has_table(rows)? && Rule::DeriveTorn.holds() {
+            correct_space(index, number, name)?;
+        }
     }
     Ok(())
 }
 
-/// Whether the blocks have the pairs of the head, and no split was interrupted.
-fn is_intact(head: &Head, blocks: &[EncodedBlock]) -> bool {
-    let are_adjacent = |(lower, upper): (&EncodedBlock, &EncodedBlock)| matches!(upper.decode(&lower.end), Ok(block) if block.start == lower.end);
-    matches!(pairs_of(blocks), Ok(pairs) if checksum(&pairs) == head.checksum)
-        && blocks.iter().zip(blocks.iter().skip(1)).all(are_adjacent)
+/// Derives the table, the shared counts and the samples of a space, and writes what differs.
+pub fn correct_space(index: &dyn Index, number: u16, name: &SpaceName) -> io::Result<()> {
+    let batch = corrections(Rows::new(index, number), name)?;
+    if batch.is_empty() {
+        return Ok(());
+    }
+    index.apply(&batch)
 }
 
-/// Returns the pairs with which the head of a torn pattern was written.
-fn roll_back<'a>(
-    head: &Head,
-    blocks: &'a [EncodedBlock],
-    changes: &'a Changes,
-) -> io::Result<Vec<Pair<'a>>> {
-    let mut pairs = BTreeSet::from_iter(pairs_of(blocks)?);
-    for (episode, dot) in &changes.removed {
-        pairs.insert((episode.as_str(), dot.clone()));
-    }
-    for (episode, dot) in &changes.added {
-        pairs.remove(&(episode.as_str(), dot.clone()));
-    }
+/// Returns the updates that store a pattern anew, whatever its rows are now. Afterwards, call
+/// [`correct_space`].
+pub fn lay_out(
+    rows: &PatternRows<'_>,
+    stored: Option<&Stored>,
+    name: &SpaceName,
+    log: &Log,
+) -> io::Result<Batch> {
+    let blocks = rows.blocks()?.into_iter();
+    let old = blocks.map(|(number, _)| rows.block_key(number));
+    let mut batch: Batch = old.map(|key| (key.into(), None)).collect();
 
-    if checksum(&pairs) != head.checksum && Rule::VerifyRollback.holds() {
-        return Err(damaged("a half-written pattern cannot be rolled back"));
-    }
-    Ok(Vec::from_iter(pairs))
+    let empty = MemoryIndex::default();
+    let context = Context {
+        name,
+        log,
+        has_table: false,
+    };
+    let mut updates = Vec::new();
+    let anew = rows.space.in_index(&empty).pattern(rows.key);
+    anew.replace(stored, context, &mut updates)?;
+
+    let table = rows.space.key(EpisodeRows::Table, &[]);
+    updates.retain(|(key, _)| !key.starts_with(&table));
+    batch.extend(updates);
+    Ok(batch)
 }
 
-impl Pending {
-    fn find(
+fn is_intact(head: &Head, blocks: &EncodedBlocks) -> bool {
+    blocks.iter().all(|(number, _)| head.is_sealed(*number)) && head.pairs(blocks).is_ok()
+}
+
+fn surviving_pairs(head: &Head, blocks: &EncodedBlocks) -> io::Result<Vec<Pair>> {
+    let mut pairs = decode_block(&head.open)?;
+    for (_, row) in blocks {
+        pairs.extend(decode_block(row)?);
+    }
+    Ok(pairs)
+}
+
+impl Interrupted {
+    /// Reads the records at `positions`, and those of the merges that are in progress.
+    pub fn find(
         index: &dyn Index,
         log: &Log,
-        position: Position,
+        positions: Range<Position>,
         spaces: &BTreeMap<u16, &SpaceName>,
     ) -> io::Result<Self> {
         let mut merges = Vec::new();
@@ -128,50 +158,75 @@ impl Pending {
             Ok(true)
         })?;
         let catch_ups = merges.iter().map(|merge| log.read_intact(merge.record));
-        let unindexed = log.records(position).map(|scanned| Ok(scanned?.1));
+        let records = log.records(positions.start);
+        let records =
+            records.take_while(|each| !matches!(each, Ok((at, _)) if *at >= positions.end));
 
-        let mut pending = Self::default();
-        for raw in catch_ups.chain(unindexed) {
+        let mut interrupted = Self::default();
+        for raw in catch_ups.chain(records.map(|scanned| Ok(scanned?.1))) {
             let Some(raw) = raw? else {
-                pending.has_unreadable_record = true;
+                interrupted.whole_spaces.extend(spaces.keys());
                 continue;
             };
             if let Some(name) = spaces.get(&raw.space)
                 && !raw.is_start
             {
                 match read(raw.body()) {
-                    Ok(record) => pending.add(raw.space, name, &record),
-                    Err(_) => pending.has_unreadable_record = true,
+                    Ok(record) => interrupted.add(raw.space, name, &record),
+                    Err(_) => interrupted.whole_spaces.extend(spaces.keys()),
                 }
             }
         }
-
-        if pending.has_unreadable_record || !pending.forked.is_empty() {
-            pending.add_large_patterns(index)?;
-        }
-        Ok(pending)
+        Ok(interrupted)
     }
 
-    /// Adds every large pattern that a fork or an unreadable record can concern. A torn pattern can
-    /// have blocks without a head, or a head without blocks.
-    fn add_large_patterns(&mut self, index: &dyn Index) -> io::Result<()> {
-        let is_concerned = |space| self.has_unreadable_record || self.forked.contains(&space);
-        index.scan(BLOCKS, &[], &mut |key, _| {
-            let (space, key) = rows::pattern_of_block(key)?;
-            if is_concerned(space) {
-                self.patterns.entry((space, key)).or_default();
+    /// Returns the pairs with which the head of a torn pattern was written, given those that have
+    /// `survived` in its rows, and the checksum in that head.
+    pub fn roll_back(
+        &self,
+        rows: &PatternRows<'_>,
+        survived: io::Result<Vec<Pair>>,
+        expected: u64,
+    ) -> io::Result<Vec<Pair>> {
+        let unknown = Changes::default();
+        let changes = self.patterns.get(&(rows.space.number, rows.key));
+        let changes = changes.unwrap_or(&unknown);
+        let rolled_back = survived.and_then(|survived| {
+            let mut pairs = BTreeSet::from_iter(survived);
+            pairs.extend(changes.removed.iter().cloned());
+            for pair in &changes.added {
+                pairs.remove(pair);
             }
-            Ok(true)
-        })?;
+            if checksum(&pairs) != expected && Rule::VerifyRollback.holds() {
+                return Err(damaged("a half-written pattern cannot be rolled back"));
+            }
+            Ok(Vec::from_iter(pairs))
+        });
 
-        scan_kind(index, Kind::Pattern, &mut |key, row| {
-            let space = rows::space_of(key)?;
-            if is_concerned(space) && matches!(Row::decode(row)?, Row::Head(_)) {
-                let key = rows::digest_of(key)?;
-                self.patterns.entry((space, key)).or_default();
+        match rolled_back {
+            // The snapshot replaces the pattern anyway.
+            Err(_) if changes.has_snapshot => Ok(Vec::new()),
+            result => result,
+        }
+    }
+
+    /// Returns the patterns of a space that may be torn. Such a pattern can have blocks without a
+    /// head, or a head without blocks.
+    fn patterns_of(&self, index: &dyn Index, space: u16) -> io::Result<BTreeSet<Key>> {
+        let changed = self.patterns.range((space, Key::default())..);
+        let changed = changed.take_while(|((number, _), _)| *number == space);
+        let mut keys: BTreeSet<_> = changed.map(|((_, key), _)| *key).collect();
+
+        if self.whole_spaces.contains(&space) {
+            let blocks = EpisodeRows::Blocks.key(space, &[]);
+            for prefix in [blocks, rows::key(Kind::Pattern, space, &[])] {
+                index.scan(&prefix, &[], &mut |key, _| {
+                    keys.insert(rows::key_at(key, prefix.len())?);
+                    Ok(true)
+                })?;
             }
-            Ok(true)
-        })
+        }
+        Ok(keys)
     }
 
     fn add(&mut self, space: u16, name: &SpaceName, record: &Record) {
@@ -180,7 +235,7 @@ impl Pending {
                 self.patterns.entry((space, *key)).or_default().has_snapshot = true;
             }
             Record::Fork(events) if !events.hashes.is_empty() => {
-                self.forked.insert(space);
+                self.whole_spaces.insert(space);
             }
             Record::Event { event, .. } => {
                 let key = key(name.as_str(), &event.pattern);

@@ -1,70 +1,127 @@
 //! Computes the rows that a change to a pattern writes, for the caller to stage.
 //!
-//! An event changes a large pattern in place, and can only split blocks. Everything else, such as a
-//! merge or a snapshot, replaces the whole pattern, and writes the blocks that differ.
+//! An event names the pairs that it adds to and removes from a large pattern. Everything else, such
+//! as a merge or a snapshot, replaces the whole pattern, and its pairs are compared with the old.
 
+use std::collections::{BTreeSet, HashSet};
 use std::io;
 
 use consilience_crdt::model::codec::encoded_length;
-use consilience_crdt::model::{DescriptionParts, Digest, Dot, Entry, Event, Parts, Removed, Size};
+use consilience_crdt::model::{
+    DescriptionParts, Digest, Dot, Entry, EpisodeId, Event, Parts, Removed, Size, SpaceName,
+};
 use consilience_crdt::replica::{InPlace, Places, Position, Stored};
-use itertools::{EitherOrBoth, Itertools};
 
-use super::block::{Block, EncodedBlock, LAST_END, Pair, checksum, count_episodes};
-use super::head::{Head, Row};
-use super::read::PatternRows;
+use super::block::{IN_ROW, Pair};
+use super::edit::Editor;
+use super::head::{Head, Row, listed_episodes};
+use super::rows::PatternRows;
+use super::table::{Record, Table, owner_of};
+use crate::storage::contents::locate_contents;
 use crate::storage::index::Update;
-use crate::storage::index::rows::{BLOCK_GUARD_ROWS, damaged};
+use crate::storage::index::rows::damaged;
+use crate::storage::log::Log;
 
-/// The effect of an event on a pair.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Edit {
-    Remove,
-    Insert,
+/// What a change to a pattern needs besides the index.
+#[derive(Clone, Copy)]
+pub struct Context<'a> {
+    pub name: &'a SpaceName,
+    pub log: &'a Log,
+    /// Without a table, no pattern of the space has any rows but its own.
+    pub has_table: bool,
 }
 
 impl PatternRows<'_> {
-    /// Replaces the whole pattern, or removes it. `now` is the end of the log.
+    /// Replaces the whole pattern, or removes it.
     pub fn replace(
         &self,
-        stored: Option<&Stored>,
-        may_have_blocks: bool,
-        now: Position,
+        new: Option<&Stored>,
+        context: Context<'_>,
         updates: &mut Vec<Update>,
     ) -> io::Result<()> {
-        let mut old = Vec::new();
-        if may_have_blocks {
-            old = self.blocks()?;
-        }
-
-        let limits = self.index.block_limits();
-        let mut new = Vec::new();
-        let row = match stored {
-            Some(stored) if stored.entries.memory_size() >= limits.pattern_min => {
-                let pairs = sorted_pairs(stored);
-                for block in divide(&pairs, &old) {
-                    block.encode_into(limits.block_max, &mut new);
-                }
-                Some(Head::new(stored, count_episodes(&pairs), checksum(&pairs), now).encode())
-            }
-            small => small.map(Row::encode_small),
+        let (old_head, old_small) = match context.has_table.then(|| self.row()) {
+            Some(Ok(Some(Row::Head(head)))) => (Some(head), None),
+            Some(Ok(Some(Row::Small(small)))) => (None, Some(small)),
+            Some(Err(error)) => return Err(error),
+            Some(Ok(None)) | None => (None, None),
         };
+        let pattern_min = self.space.limits().pattern_min;
+        let large = new.filter(|new| new.entries.memory_size() >= pattern_min);
+        let small = new.filter(|_| large.is_none());
+        let listed = [old_small.as_ref(), small].map(listed_episodes);
 
-        if old.is_empty() && !new.is_empty() {
-            updates.extend(BLOCK_GUARD_ROWS.map(|key| (key.into(), Some([].into()))));
+        let head = old_head.or_else(|| Some(Head::empty(&large?.pattern)));
+        let mut row = small.map(Row::encode_small);
+        if let Some(head) = head {
+            let [removed, added] = self.changed_pairs(&head, large)?;
+            let mut editor = Editor::new(*self, context.name, head)?;
+            for pair in &removed {
+                editor.remove(pair)?;
+            }
+            self.relist(editor.table(), &listed)?;
+            for pair in added {
+                editor.add(pair)?;
+            }
+
+            let mut head = editor.finish(updates)?;
+            if let Some(large) = large {
+                head.describe(large);
+                head.editable_since = context.log.end();
+                locate_contents(context.log, &mut head.contents);
+                row = Some(head.encode());
+            }
+        } else if listed[0] != listed[1] {
+            let mut table = Table::new(self.space, context.name);
+            self.relist(&mut table, &listed)?;
+            table.finish(updates)?;
         }
-        self.replace_blocks(old, new, updates);
+
         updates.push(self.row_update(row));
         Ok(())
     }
 
-    /// See [`Storage::apply_in_place`](consilience_crdt::replica::Storage::apply_in_place). `now`
-    /// is the end of the log.
+    /// Replaces the records of the `old` episodes of a small pattern with those of the `new`.
+    fn relist(
+        &self,
+        table: &mut Table<'_>,
+        [old, new]: &[BTreeSet<&EpisodeId>; 2],
+    ) -> io::Result<()> {
+        let owner = owner_of(&self.key);
+        for episode in old.difference(new) {
+            table.remove(Record::new(&table.digest(episode), &owner, IN_ROW))?;
+        }
+        for episode in new.difference(old) {
+            table.insert(Record::new(&table.digest(episode), &owner, IN_ROW))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the pairs to remove from a large pattern and those to add, to get those of `new`.
+    fn changed_pairs(&self, head: &Head, new: Option<&Stored>) -> io::Result<[Vec<Pair>; 2]> {
+        if matches!(new, Some(new) if head.digest == Some(new.digest)) {
+            return Ok(Default::default());
+        }
+
+        let old = head.pairs(&self.blocks()?)?;
+        let mut removed: HashSet<_> = old.iter().map(|(episode, dot)| (episode, dot)).collect();
+        let mut added = Vec::new();
+        for (dot, entry) in new.iter().flat_map(|new| new.entries.iter()) {
+            let missing = entry
+                .episodes
+                .iter()
+                .filter(|id| !removed.remove(&(*id, dot)));
+            added.extend(missing.map(|episode| (episode.clone(), dot.clone())));
+        }
+        let removed = old.iter().filter(|(id, dot)| removed.contains(&(id, dot)));
+        Ok([removed.cloned().collect(), added])
+    }
+
+    /// See [`Storage::apply_in_place`](consilience_crdt::replica::Storage::apply_in_place).
     pub fn apply_in_place(
         &self,
         event: &Event,
         contents: &Places,
-        now: Position,
+        context: Context<'_>,
         updates: &mut Vec<Update>,
     ) -> io::Result<InPlace> {
         let mut head = match self.row()? {
@@ -72,24 +129,29 @@ impl PatternRows<'_> {
             Some(Row::Small(stored)) => return Ok(InPlace::Small(Some(stored))),
             None => return Ok(InPlace::Small(None)),
         };
-        let Some(edits) = edits_of(event, &head) else {
+        let Some(removed) = removed_pairs(event, &head) else {
             return Ok(InPlace::NeedsWholePattern);
         };
 
-        let mut blocks = Vec::new();
-        let mut rest = &edits[..];
-        while let Some(((first, _), _)) = rest.first() {
-            let block = self.block_of(first.as_bytes())?;
-            let count = rest.partition_point(|((episode, _), _)| *episode.as_bytes() < *block.end);
-            self.edit_block(block, &rest[..count], &mut head, &mut blocks)?;
-            rest = &rest[count..];
+        let mut changed = Vec::new();
+        if !removed.is_empty() || !event.writes.episodes.is_empty() {
+            let mut editor = Editor::new(*self, context.name, head)?;
+            for pair in &removed {
+                editor.remove(pair)?;
+            }
+            for episode in &event.writes.episodes {
+                editor.add((episode.clone(), event.dot.clone()))?;
+            }
+            head = editor.finish(&mut changed)?;
         }
 
-        update_head(&mut head, event, contents, now);
+        let mut contents = contents.clone();
+        locate_contents(context.log, &mut contents);
+        update_head(&mut head, event, &contents, context.log.end());
         if head.episode_count == 0 && head.entries.is_empty() {
             return Ok(InPlace::NeedsWholePattern);
         }
-        updates.append(&mut blocks);
+        updates.append(&mut changed);
         updates.push(self.row_update(Some(head.encode())));
         Ok(InPlace::Applied(head.leaf()))
     }
@@ -97,7 +159,7 @@ impl PatternRows<'_> {
     /// Returns the digest and the size of the pattern. If they have to be computed, saves them in
     /// the head.
     pub fn digest(&self, updates: &mut Vec<Update>) -> io::Result<(Digest, Size)> {
-        let head = match self.row()? {
+        let mut head = match self.row()? {
             Some(Row::Head(head)) => head,
             Some(Row::Small(stored)) => return Ok((stored.digest, stored.size())),
             None => return Err(damaged("the head of a large pattern is missing")),
@@ -106,137 +168,30 @@ impl PatternRows<'_> {
             return Ok((digest, head.size()));
         }
 
-        let Head {
-            episode_count,
-            checksum,
-            editable_since,
-            ..
-        } = head;
-        let stored = self.with_blocks(head)?.into_stored()?;
-        let head = Head::new(&stored, episode_count, checksum, editable_since);
+        let stored = self.with_blocks(head.clone())?.into_stored()?;
+        head.describe(&stored);
         updates.push(self.row_update(Some(head.encode())));
         Ok((stored.digest, head.size()))
     }
 
-    /// Applies one or more sorted edits to the block that covers them, and updates the totals.
-    fn edit_block(
-        &self,
-        old: EncodedBlock,
-        edits: &[(Pair<'_>, Edit)],
-        head: &mut Head,
-        updates: &mut Vec<Update>,
-    ) -> io::Result<()> {
-        debug_assert!(edits.is_sorted());
-        let ((first, _), _) = edits[0];
-        let mut block = old.decode(first.as_bytes())?;
-        let old_count = count_episodes(&block.pairs);
-        for (pair, edit) in edits {
-            let bytes = encoded_length(&pair.0);
-            match (edit, block.pairs.binary_search(pair)) {
-                (Edit::Insert, Err(at)) => {
-                    block.pairs.insert(at, pair.clone());
-                    head.episode_bytes += bytes;
-                }
-                (Edit::Remove, Ok(at)) => {
-                    block.pairs.remove(at);
-                    head.episode_bytes = head.episode_bytes.saturating_sub(bytes);
-                }
-                // A concurrent event has made the same edit, or this one is being replayed.
-                (Edit::Insert, Ok(_)) | (Edit::Remove, Err(_)) => continue,
-            }
-            head.checksum ^= checksum([pair]);
-        }
-        head.episode_count =
-            (head.episode_count + count_episodes(&block.pairs)).saturating_sub(old_count);
-
-        let mut new = Vec::new();
-        block.encode_into(self.index.block_limits().block_max, &mut new);
-        self.replace_blocks([old], new, updates);
-        Ok(())
-    }
-
-    /// Adds the updates that turn one sorted list of blocks into another.
-    fn replace_blocks(
-        &self,
-        old: impl IntoIterator<Item = EncodedBlock>,
-        new: Vec<EncodedBlock>,
-        updates: &mut Vec<Update>,
-    ) {
-        for pair in old.into_iter().merge_join_by(new, |a, b| a.end.cmp(&b.end)) {
-            let (end, row) = match pair {
-                EitherOrBoth::Both(old, new) if old == new => continue,
-                EitherOrBoth::Both(_, new) | EitherOrBoth::Right(new) => (new.end, Some(new.row)),
-                EitherOrBoth::Left(old) => (old.end, None),
-            };
-            updates.push((self.block_key(&end).into(), row.map(Into::into)));
-        }
-    }
-
-    fn row_update(&self, row: Option<Vec<u8>>) -> Update {
+    pub(super) fn row_update(&self, row: Option<Vec<u8>>) -> Update {
         (self.row_key().into(), row.map(Into::into))
     }
 }
 
-fn sorted_pairs(stored: &Stored) -> Vec<Pair<'_>> {
+/// Returns the pairs that an event removes, or `None` if it removes episodes without naming them.
+fn removed_pairs(event: &Event, head: &Head) -> Option<Vec<Pair>> {
     let mut pairs = Vec::new();
-    for (dot, entry) in stored.entries.iter() {
-        pairs.extend(entry.episodes.iter().map(|id| (id.as_str(), dot.clone())));
-    }
-    pairs.sort_unstable();
-    pairs
-}
-
-/// Divides sorted pairs at the boundaries of the `old` blocks, so that few blocks change.
-///
-/// A boundary is the beginning of an episode id. It stays only while a cited episode begins with
-/// it, so that a snapshot leaves nothing of an erased id. That also drops empty blocks.
-fn divide<'a>(mut pairs: &[Pair<'a>], old: &'a [EncodedBlock]) -> Vec<Block<'a>> {
-    debug_assert!(pairs.is_sorted());
-    let mut blocks = Vec::new();
-    let mut start: &[u8] = &[];
-    for EncodedBlock { end, .. } in old {
-        let count = pairs.partition_point(|(episode, _)| *episode.as_bytes() < **end);
-        if let Some((next, _)) = pairs.get(count)
-            && next.as_bytes().starts_with(end)
-            && count > 0
-        {
-            blocks.push(Block {
-                start,
-                end,
-                pairs: pairs[..count].to_vec(),
-            });
-            start = end;
-            pairs = &pairs[count..];
-        }
-    }
-
-    blocks.push(Block {
-        start,
-        end: LAST_END,
-        pairs: pairs.to_vec(),
-    });
-    blocks
-}
-
-/// Returns the sorted edits of an event, or `None` if it removes episodes without naming them.
-fn edits_of<'a>(event: &'a Event, head: &Head) -> Option<Vec<(Pair<'a>, Edit)>> {
-    let mut edits = Vec::new();
     for (dot, removed) in &event.removes {
         match &removed.parts {
             Parts::Some { episodes, .. } => {
-                let pairs = episodes.iter().map(|id| (id.as_str(), dot.clone()));
-                edits.extend(pairs.map(|pair| (pair, Edit::Remove)));
+                pairs.extend(episodes.iter().map(|id| (id.clone(), dot.clone())));
             }
             Parts::All if head.entries.get(dot).is_some() && !head.citing.contains(dot) => {}
             Parts::All => return None,
         }
     }
-    for episode in &event.writes.episodes {
-        edits.push(((episode.as_str(), event.dot.clone()), Edit::Insert));
-    }
-
-    edits.sort_unstable();
-    Some(edits)
+    Some(pairs)
 }
 
 /// Applies the part of an event that concerns no block.

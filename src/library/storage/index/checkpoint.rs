@@ -4,6 +4,7 @@
 //! by block instead, and later log records are replayed into a memtable. Like the index, it can
 //! be deleted at any time.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,11 +13,12 @@ use consilience_crdt::replica::Position;
 
 use super::directory::CHECKPOINT;
 use super::memtable::Memtable;
-use super::rows::{self, HAS_BLOCKS, HAS_DELTAS, Kind, LAST_FULL_POSITION, POSITION, position};
+use super::rows::{self, Kind, LAST_FULL_POSITION, POSITION, has_current_layout, position};
 use super::sorted::{SortedFile, SortedWriter};
 use super::{Index, scan_kind};
 use crate::platform;
 use crate::storage::binding::Binding;
+use crate::storage::blocks::{Rows, has_table};
 use crate::storage::log::files::Files;
 
 /// A checkpoint file, and the changes since it was written.
@@ -88,15 +90,15 @@ impl Checkpoint {
     /// nothing unless `index` was built from the same log, and is neither behind the checkpoint
     /// file nor ahead of the changes.
     ///
-    /// The two may divide a large pattern into different blocks, so changes to such a pattern are
-    /// left to a replay of the log.
+    /// The two may divide the episodes of a space into different rows, so changes to a space that
+    /// has a table are left to a replay of the log.
     pub fn flush_to(&self, index: &dyn Index, files: &dyn Files) -> io::Result<bool> {
         let covered = position(self.file.get(POSITION)?)?..=position(self.memtable.get(POSITION)?)?;
         let can_apply = position(index.get(POSITION)?)?
             .is_some_and(|at| covered.contains(&Some(at)))
             && Binding::check(index, files)?.matches()
-            && index.get(HAS_DELTAS)?.is_none();
-        if !can_apply || self.changes_large_pattern(index)? {
+            && has_current_layout(index.get(POSITION)?);
+        if !can_apply || self.changes_space_with_table(index)? {
             return Ok(false);
         }
 
@@ -104,20 +106,13 @@ impl Checkpoint {
         Ok(true)
     }
 
-    /// Whether a changed pattern has blocks here or in `other`.
-    fn changes_large_pattern(&self, other: &dyn Index) -> io::Result<bool> {
-        let mut is_large = false;
-        for index in [other, &*self.file, &*self.memtable] {
-            if index.get(HAS_BLOCKS)?.is_none() {
-                continue;
-            }
-            for key in self.memtable.changed_keys(&[Kind::Pattern as u8]) {
-                let blocks = rows::block_key(rows::space_of(&key)?, &rows::digest_of(&key)?, &[]);
-                index.scan(&blocks, &[], &mut |_, _| {
-                    is_large = true;
-                    Ok(false)
-                })?;
-                if is_large {
+    /// Whether the space of a changed pattern has a table here or in `other`.
+    fn changes_space_with_table(&self, other: &dyn Index) -> io::Result<bool> {
+        let changed = self.memtable.changed_keys(&[Kind::Pattern as u8]);
+        let spaces = changed.iter().map(|key| rows::space_of(key));
+        for space in spaces.collect::<io::Result<BTreeSet<_>>>()? {
+            for index in [other, &*self.memtable] {
+                if has_table(Rows::new(index, space))? {
                     return Ok(true);
                 }
             }

@@ -21,7 +21,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::packed::PackedRows;
-use super::rows::is_block;
+use super::rows::is_of_episodes;
 use super::{Batch, Index, Visit, can_coalesce, next_page_rows, scan_with_changes};
 use crate::storage::sharing::{copy_error, lock};
 
@@ -158,10 +158,10 @@ impl Memtable {
     }
 }
 
-/// Whether a batch changes enough pages to start buffering. Blocks do not count: their pages
-/// have just been read, and buffering them would only take memory.
+/// Whether a batch changes enough pages to start buffering. The rows of episodes do not count:
+/// their pages have just been read, and buffering them would only take memory.
 fn is_bulk(batch: &Batch) -> bool {
-    let scattered = batch.keys().filter(|key| !is_block(key));
+    let scattered = batch.keys().filter(|key| !is_of_episodes(key));
     scattered.take(BULK_ROWS_MIN).count() == BULK_ROWS_MIN
 }
 

@@ -18,7 +18,7 @@ pub enum Kind {
     /// Keyed by actor: the sequence number of its last event that counts as this store's own. Later
     /// events were written by a clone. See `replica/clones.rs`.
     Foreign = 0,
-    /// Keyed by pattern key: a lost pattern. The [`BLOCKS`] follow the rows of this kind.
+    /// Keyed by pattern key: a lost pattern. The [`EpisodeRows`] follow the rows of this kind.
     Lost,
     /// Keyed by pattern [`Key`](consilience_crdt::model::Key): a small pattern, or the head of a
     /// large one.
@@ -74,36 +74,43 @@ pub const DROPS: &[u8] = &[0, 2];
 /// The drops whose records have left the log: see `storage/drops.rs`.
 pub const COMPACTED_DROPS: &[u8] = &[0, 3];
 
-/// The first bytes of the key of a block. No space has this number, and it puts the blocks after
-/// the loss records of lost patterns and before the heads: see `blocks/recovery.rs`.
-pub const BLOCKS: &[u8] = &[Kind::Lost as u8, 0xff, 0xff];
-/// The length of [`BLOCKS`], a space number and the key of a pattern.
-pub const BLOCK_PREFIX_LENGTH: usize = BLOCKS.len() + 2 + size_of::<Key>();
-/// An empty row that is written before the first block.
-pub const HAS_BLOCKS: &[u8] = &[Kind::Lost as u8];
-/// The empty rows that are written before the first block. Only the first one is read.
-pub const BLOCK_GUARD_ROWS: [&[u8]; 2] = [HAS_BLOCKS, &[Kind::Space as u8, 0xff, 0xff, 1]];
-/// Marks an index that stores changes apart from their patterns: see `deltas.rs`.
-pub const HAS_DELTAS: &[u8] = &[Kind::Space as u8, 0xff, 0xff];
+/// The first bytes of the keys of all [`EpisodeRows`]. No space has this number, and it puts those
+/// rows after the loss records of lost patterns and before the heads: see `blocks/recovery.rs`.
+pub const EPISODES: &[u8] = &[Kind::Lost as u8, 0xff, 0xff, 0xff, 0xff];
+/// Follows the position in its row. An index without it needs `upgrade/sorted_blocks.rs`, also if a
+/// version that does not know this layout has written to the index.
+const LAYOUT: u8 = 1;
 
-/// The key of the block of a pattern whose range of episodes ends at `end`.
-pub fn block_key(space: u16, pattern: &Key, end: &[u8]) -> Vec<u8> {
-    [BLOCKS, &space.to_be_bytes(), &pattern.0, end].concat()
+/// The rows that hold and index episodes, in the order in which a commit writes them: see
+/// `blocks.rs`.
+#[derive(Clone, Copy)]
+pub enum EpisodeRows {
+    /// Keyed by the end of a range of records.
+    Table = 0,
+    /// Keyed by a set of patterns.
+    SharedCounts,
+    /// Keyed by pattern key and block number.
+    Blocks,
+    /// Keyed by pattern key.
+    Samples,
 }
 
-/// The space number and the pattern key in the key of a block.
-pub fn pattern_of_block(key: &[u8]) -> io::Result<(u16, Key)> {
-    let space = u16::from_be_bytes(part(key, BLOCKS.len())?);
-    Ok((space, Digest(part(key, BLOCKS.len() + 2)?)))
+impl EpisodeRows {
+    pub const ALL: [Self; 4] = [Self::Table, Self::SharedCounts, Self::Blocks, Self::Samples];
+
+    pub fn key(self, space: u16, rest: &[u8]) -> Vec<u8> {
+        [EPISODES, &[self as u8], &space.to_be_bytes(), rest].concat()
+    }
 }
 
-pub fn is_block(key: &[u8]) -> bool {
-    key.starts_with(BLOCKS)
+/// Whether a row is one of the [`EpisodeRows`].
+pub fn is_of_episodes(key: &[u8]) -> bool {
+    key.starts_with(EPISODES)
 }
 
 /// Whether a row is one of those that storing a pattern can write.
 pub fn is_of_pattern(key: &[u8]) -> bool {
-    key.first() == Some(&(Kind::Pattern as u8)) || is_block(key) || BLOCK_GUARD_ROWS.contains(&key)
+    key.first() == Some(&(Kind::Pattern as u8)) || is_of_episodes(key)
 }
 
 pub fn key(kind: Kind, space: u16, rest: &[u8]) -> Vec<u8> {
@@ -190,6 +197,15 @@ pub fn position(row: Option<Vec<u8>>) -> io::Result<Option<Position>> {
         .transpose()
 }
 
+pub fn encode_position(position: Position) -> Vec<u8> {
+    [position.to_le_bytes().as_slice(), &[LAYOUT]].concat()
+}
+
+/// Whether the row with the position of an index says that the index needs no conversion.
+pub fn has_current_layout(row: Option<Vec<u8>>) -> bool {
+    row.is_some_and(|row| row.get(size_of::<Position>()) == Some(&LAYOUT))
+}
+
 pub fn space_of(key: &[u8]) -> io::Result<u16> {
     Ok(u16::from_be_bytes(part(key, 1)?))
 }
@@ -199,7 +215,12 @@ pub fn actor_of(key: &[u8]) -> io::Result<Actor> {
 }
 
 pub fn digest_of(key: &[u8]) -> io::Result<Digest> {
-    Ok(Digest(part(key, PREFIX)?))
+    key_at(key, PREFIX)
+}
+
+/// The key of a pattern at an offset in the key of a row.
+pub fn key_at(key: &[u8], offset: usize) -> io::Result<Key> {
+    Ok(Digest(part(key, offset)?))
 }
 
 fn part<const N: usize>(bytes: &[u8], at: usize) -> io::Result<[u8; N]> {

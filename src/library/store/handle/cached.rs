@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
-use std::time::SystemTime;
 
 use consilience_crdt::model::{PatternId, Snapshot, SpaceName};
 
 use crate::beliefs::BeliefCache;
+use crate::store::Overlaps;
 use crate::tombstone::Erased;
 use crate::writer::Cursor;
 
@@ -19,7 +19,7 @@ pub struct View {
     /// `patterns` reflects all changes before this cursor.
     pub cursor: Option<Cursor>,
     pub patterns: Snapshot,
-    /// Whether an application has asked for whole patterns. Otherwise, large ones may be packed.
+    /// Whether an application has asked for whole patterns. Otherwise, large ones may be sampled.
     pub is_whole: bool,
     /// The deleted episodes for which `patterns` has been redacted.
     pub deleted: Option<Arc<Erased>>,
@@ -31,10 +31,17 @@ pub struct View {
     pub is_local: bool,
     /// The beliefs derived from `patterns`, built on first use.
     pub belief_cache: Option<BeliefCache>,
-    /// When a handle that is not passive last read the view.
-    pub used_at: Option<SystemTime>,
-    /// Whether the view was emptied to save memory, and has not been read since.
-    pub is_released: bool,
+    /// About how many bytes the view and what is derived from it take, until the next change.
+    pub size: Option<usize>,
+    /// Set if the view was emptied to save memory, and has not been read since.
+    pub released: Option<Released>,
+}
+
+/// What remains of a view that was emptied.
+#[derive(Clone, Copy)]
+pub struct Released {
+    /// The number of beliefs and their overlaps at that time, unless they could not be counted.
+    pub counts: Option<(usize, Overlaps)>,
 }
 
 /// The state of the store's first sync, as last seen by a handle.

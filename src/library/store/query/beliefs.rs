@@ -3,20 +3,43 @@
 use std::collections::BTreeSet;
 
 use consilience_crdt::model::codec::content_digest;
-use consilience_crdt::model::{Content, Digest, Embedding, Pattern, Quote};
+use consilience_crdt::model::{Content, Digest, Embedding, EpisodeId, Pattern, PatternId};
 
-use crate::beliefs::{BeliefSummaries, BeliefSummary};
-use crate::search::{PatternSelection, SearchHit, TextMatch};
+use crate::beliefs::{BeliefSummaries, BeliefSummary, Member, cited};
+use crate::search::{SearchHit, TextMatch};
+use crate::store::Space;
 use crate::writer::Result;
 
 /// Whether a belief may be a result.
 pub type Keep<'a> = &'a dyn Fn(&BeliefSummary) -> bool;
 
+/// Returns the sampled members of `beliefs` that cite all of `episodes`.
+pub fn sampled_citing(
+    beliefs: &BeliefSummaries,
+    episodes: &BTreeSet<EpisodeId>,
+    space: &Space,
+) -> Result<BTreeSet<PatternId>> {
+    if episodes.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+
+    let members = beliefs.iter().flat_map(|belief| &belief.members);
+    let sampled = Vec::from_iter(members.filter(|member| !member.is_whole()));
+    let queries = sampled
+        .iter()
+        .map(|member| ([&*member.pattern], episodes.clone()));
+    let answers = sampled
+        .iter()
+        .zip(cited(queries, &*space.episode_source())?);
+    let citing = answers.filter(|(_, cited)| cited == episodes);
+    Ok(citing.map(|(member, _)| member.id.clone()).collect())
+}
+
 /// Returns the beliefs of the best stored patterns. `top` returns a given number of those.
 pub fn beliefs_of_hits(
     beliefs: &BeliefSummaries,
     count: usize,
-    selection: &PatternSelection,
+    is_selected: &dyn Fn(&Member) -> bool,
     keep: Keep<'_>,
     top: impl Fn(usize) -> Result<Vec<TextMatch>>,
 ) -> Result<Vec<SearchHit>> {
@@ -32,11 +55,8 @@ pub fn beliefs_of_hits(
                 .iter()
                 .find(|member| member.id == stored.id)?;
             let is_shown = text_digests(member) == stored.texts
-                && selection.includes(member)
-                && member
-                    .text
-                    .iter()
-                    .all(|text| Quote::is_allowed(text, |id| belief.cites(id)));
+                && is_selected(member)
+                && member.text.iter().all(|text| belief.shows(text));
             (is_shown && seen.insert(&belief.pattern.id) && keep(belief))
                 .then(|| (belief.pattern.clone(), stored.score))
         });
@@ -61,16 +81,13 @@ pub fn nearest_beliefs(
     beliefs: &BeliefSummaries,
     vector: &[f32],
     count: usize,
-    selection: &PatternSelection,
+    is_selected: &dyn Fn(&Member) -> bool,
     keep: Keep<'_>,
 ) -> Result<Vec<SearchHit>> {
     Embedding::f32(vector)?;
     let mut scored = Vec::new();
     for belief in beliefs.iter().filter(|belief| keep(belief)) {
-        let selected = belief
-            .members
-            .iter()
-            .filter(|member| selection.includes(member));
+        let selected = belief.members.iter().filter(|member| is_selected(member));
         let cosines = selected.filter_map(|member| cosine(member.embedding.as_ref()?, vector));
         scored.extend(cosines.reduce(f32::max).map(|best| (&belief.pattern, best)));
     }

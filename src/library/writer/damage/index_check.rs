@@ -129,6 +129,14 @@ impl Writer {
                 comparison.index_is_behind |= confirmed.values().any(|is_behind| *is_behind);
             }
 
+            if !baseline
+                .reader
+                .has_derived_rows(space.number, &space.name)?
+            {
+                let space = space.clone();
+                self.inspect_store(move |writer| writer.rebuild_if_misderived(&space))?;
+            }
+
             // Keep one space at a time, to limit memory.
             lock(&disk).discard_staged();
             lock(&disk).delete_rows(&[replayed.storage().number()]);
@@ -167,6 +175,19 @@ impl WriterThread {
             rebuilds: self.rebuilds,
             spaces: spaces.collect(),
         })
+    }
+
+    /// Checks the derived rows of a space again, unless a later change explains why they seemed
+    /// wrong. As after any failed read, the index is then rebuilt.
+    fn rebuild_if_misderived(&self, space: &SpaceBaseline) -> Result<()> {
+        if let Some(replica) = self.replicas.get(&space.name)
+            && replica
+                .keys_referenced_since(space.settled_until)?
+                .is_empty()
+        {
+            replica.storage().check_derived_rows()?;
+        }
+        Ok(())
     }
 
     /// Returns the differences that no later change explains, or `None` if a fork may have changed

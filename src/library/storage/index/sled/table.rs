@@ -9,7 +9,7 @@ use std::sync::{PoisonError, RwLock};
 use super::database::Database;
 use super::parts::{Head, PART_BYTES, Parts};
 use crate::storage::index::Visit;
-use crate::storage::index::rows::{ACTIVE_CHECKSUM, SLED_SNAPSHOT, damaged, is_block};
+use crate::storage::index::rows::{ACTIVE_CHECKSUM, SLED_SNAPSHOT, damaged, is_of_episodes};
 
 /// Length of the checksum that ends each row.
 const CHECKSUM: usize = 4;
@@ -116,7 +116,7 @@ impl Table {
             }
         };
 
-        if old.is_some() && is_block(key) {
+        if old.is_some() && is_of_episodes(key) {
             self.clean()?;
         }
         if let Some(old) = old

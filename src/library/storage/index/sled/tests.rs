@@ -1,7 +1,7 @@
 use std::fs;
 
 use super::*;
-use crate::storage::index::rows::{BLOCKS, Kind};
+use crate::storage::index::rows::{EPISODES, Kind};
 
 const PATTERNS: &[u8] = &[Kind::Pattern as u8];
 
@@ -126,6 +126,6 @@ fn replaced_blocks_leave_fewer_obsolete_pages_than_other_rows() {
     // The file never shrinks, and grows whenever sled's threads are late to free a segment. The
     // smallest of several runs is therefore the one that the scheduler has disturbed least.
     let [blocks, others] =
-        [BLOCKS, PATTERNS].map(|prefix| (0..5).map(|_| size(prefix)).min().unwrap());
+        [EPISODES, PATTERNS].map(|prefix| (0..5).map(|_| size(prefix)).min().unwrap());
     assert!(3 * blocks < 2 * others, "{blocks} and {others} bytes");
 }

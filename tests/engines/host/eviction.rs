@@ -1,25 +1,27 @@
-//! An idle tenant releases its caches, and the next call loads them again.
+//! A host evicts the tenants that exceed its budget, and the next call loads them again.
 
 use std::io;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
 
 use consilience::BeliefSummary;
-use consilience::platform::environment::{self, Environment};
+use consilience::platform::environment::{self, Environment, Limit};
 
 use super::*;
 
-/// A machine whose clock can jump, and whose host does background work only when asked to.
+/// The tenants that fit into the smallest budget.
+const LOADED: usize = 8;
+
+/// A machine whose host has a tiny budget, and does background work only when asked to.
 #[derive(Default)]
 struct Machine {
-    minutes_ahead: AtomicU64,
     is_full: AtomicBool,
 }
 
 impl Environment for Machine {
-    fn now(&self) -> Option<SystemTime> {
-        Some(SystemTime::now() + Duration::from_secs(60 * self.minutes_ahead.load(SeqCst)))
+    fn limit(&self, limit: Limit) -> Option<usize> {
+        (limit == Limit::TenantCaches).then_some(8 * 1024)
     }
 
     fn before_log_change(&self, _bytes: usize) -> io::Result<()> {
@@ -50,6 +52,9 @@ impl Server {
         let mut settings = ConnectionSettings::default();
         settings.quote_episodes = true;
         let host = Host::new(Store::open(&folder).unwrap(), &settings).unwrap();
+        for other in 0..LOADED {
+            report(&host.tenant(other.to_string()).unwrap(), 1).unwrap();
+        }
         let tenant = host.tenant("s").unwrap();
         assert_eq!(report(&tenant, 3), Ok(1));
         Self {
@@ -60,9 +65,11 @@ impl Server {
         }
     }
 
-    fn pass(&self, minutes: u64) {
-        self.machine.minutes_ahead.fetch_add(minutes, SeqCst);
-        self.host.release_idle();
+    fn use_other_tenants(&self, count: usize) {
+        for other in 0..count {
+            let other = self.host.tenant(other.to_string()).unwrap();
+            assert_eq!(other.beliefs().len(), 1);
+        }
     }
 
     /// The result can be upgraded for as long as the belief is cached.
@@ -77,16 +84,16 @@ impl Server {
 }
 
 #[test]
-fn a_tenant_is_released_after_half_an_hour_without_a_call() {
+fn the_least_recently_used_tenant_is_evicted() {
     let server = Server::new();
     let (belief, updated_at) = (server.cached_belief(), server.tenant.updated_at());
     let recall = || server.tenant.recall_text("umbrella", 10).unwrap().len();
     for _ in 0..3 {
-        server.pass(29);
+        server.use_other_tenants(LOADED - 1);
         assert_eq!((belief.strong_count() > 0, recall()), (true, 1));
     }
 
-    server.pass(31);
+    server.use_other_tenants(LOADED);
     assert_eq!(belief.strong_count(), 0);
     assert_eq!((recall(), server.tenant.updated_at()), (1, updated_at));
     assert_eq!(report(&server.tenant, 3), Ok(0));
@@ -94,13 +101,13 @@ fn a_tenant_is_released_after_half_an_hour_without_a_call() {
 }
 
 #[test]
-fn a_released_tenant_shows_nothing_that_was_deleted_meanwhile() {
+fn an_evicted_tenant_shows_nothing_that_was_deleted_meanwhile() {
     let server = Server::new();
     let peer = Store::in_memory().unwrap();
     sync(&peer, server.host.store());
     let recall = || server.tenant.recall_text("umbrella", 10).unwrap().len();
     assert_eq!(recall(), 1);
-    server.pass(31);
+    server.use_other_tenants(LOADED);
 
     let maintenance = peer.maintenance();
     assert_eq!(maintenance.retract_episodes("s", ["1", "2"]), Ok(true));
@@ -112,8 +119,7 @@ fn a_released_tenant_shows_nothing_that_was_deleted_meanwhile() {
 #[test]
 fn the_monitor_keeps_its_counts_until_the_tenant_is_used_again() {
     let server = Server::new();
-    until(|| server.has_metric(r#"consilience_beliefs{space="s"} 1"#));
-    server.pass(31);
+    server.use_other_tenants(LOADED);
 
     let space = server.host.store().space("s").unwrap();
     space.cite("sun", ["e"]).unwrap();
@@ -126,29 +132,41 @@ fn the_monitor_keeps_its_counts_until_the_tenant_is_used_again() {
     assert_eq!(server.tenant.beliefs().len(), 2);
     until(|| server.has_metric(r#"consilience_beliefs{space="s"} 2"#));
 
-    server.pass(31);
+    server.use_other_tenants(LOADED);
     let maintenance = server.host.store().maintenance();
     maintenance.erase_space("s", Duration::ZERO).unwrap();
     until(|| server.has_metric(r#"consilience_beliefs{space="s"} 0"#));
 }
 
 #[test]
-fn an_unsaved_report_outlasts_the_idle_time() {
+fn an_unsaved_report_is_not_evicted() {
     let server = Server::new();
     server.machine.is_full.store(true, SeqCst);
     report(&server.tenant, 5).unwrap_err();
-    server.pass(31);
+    server.use_other_tenants(LOADED);
     assert_eq!(server.tenant.beliefs()[0].episode_count, 5);
 }
 
 #[test]
-fn a_view_that_the_application_reads_is_not_released() {
+fn all_episodes_of_a_large_belief_are_read_from_the_store_or_not_at_all() {
     let server = Server::new();
-    let space = server.host.store().space("s").unwrap();
-    server.pass(20);
-    let beliefs = space.current_beliefs().unwrap();
-    server.pass(20);
-    assert!(Arc::ptr_eq(&beliefs, &space.current_beliefs().unwrap()));
+    report(&server.tenant, 300).unwrap();
+    let belief = server.tenant.beliefs()[0].clone();
+    let count = || belief.episodes().map(|episodes| episodes.len());
+    report(&server.tenant, 400).unwrap();
+    server.use_other_tenants(LOADED);
+    assert_eq!((belief.episode_count, count()), (300, Ok(400)));
+
+    // An engine that knows nothing of a removal keeps the pattern stored.
+    let peer = Store::in_memory().unwrap();
+    sync(&peer, server.host.store());
+    assert_eq!(peer.space("s").unwrap().remove(belief.id()), Ok(true));
+    let [_, tombstones] = with_tombstones("s").unwrap();
+    pull(server.host.store(), &peer, &tombstones, usize::MAX).unwrap();
+    assert_eq!(count(), Ok(0));
+
+    drop(server);
+    assert_eq!(count().unwrap_err().kind(), ErrorKind::Closed);
 }
 
 #[test]

@@ -12,10 +12,12 @@ use consilience_crdt::model::codec::{read, split_value};
 use consilience_crdt::model::{Event, Key};
 use consilience_crdt::replica::{Places, Stored};
 
-use super::blocks::{PatternRows, Row};
-use super::index::rows::{self, HAS_DELTAS, Kind, damaged};
-use super::index::{Batch, Index};
+use crate::storage::blocks::{Row, Rows};
+use crate::storage::index::rows::{self, Kind, damaged};
+use crate::storage::index::{Batch, Index};
 
+/// An empty row that marks an index with deltas.
+const HAS_DELTAS: &[u8] = &[Kind::Space as u8, 0xff, 0xff];
 const DELTAS: &[u8] = &[Kind::Pattern as u8, 0xff, 0xff];
 
 /// Applies all deltas to their patterns, which stay in one row each until their next change.
@@ -26,8 +28,8 @@ pub fn migrate(index: &dyn Index) -> io::Result<()> {
 
     let mut patterns = BTreeSet::new();
     index.scan(DELTAS, &[], &mut |key, _| {
-        // The keys of deltas and of blocks name their pattern in the same place.
-        patterns.insert(rows::pattern_of_block(key)?);
+        let space = rows::space_of(&key[DELTAS.len() - 1..])?;
+        patterns.insert((space, rows::key_at(key, DELTAS.len() + size_of::<u16>())?));
         Ok(true)
     })?;
     for (space, key) in patterns {
@@ -47,7 +49,7 @@ fn migrate_pattern(index: &dyn Index, space: u16, key: Key) -> io::Result<()> {
     })?;
 
     // The pattern is missing if a crash has interrupted its removal.
-    if let Some(mut stored) = PatternRows::new(index, space, key).stored()? {
+    if let Some(mut stored) = Rows::new(index, space).pattern(key).stored()? {
         let mut rest = &deltas[..];
         while !rest.is_empty() {
             let delta;

@@ -47,6 +47,26 @@ pub fn sample<T>(cases: impl IntoIterator<Item = T>) -> Vec<T> {
     cases.into_iter().step_by(size(7, 1)).collect()
 }
 
+/// Deletes episodes as stored data of format 4 records that, with a salt for each sentinel.
+pub fn delete_with_own_salt(
+    space: &Space,
+    salt: u64,
+    episodes: &[impl AsRef<str>],
+) -> Result<(), consilience::Error> {
+    let id = format!("\0erased-{salt:016x}");
+    let digests = episodes
+        .iter()
+        .map(|episode| consilience::tombstone::salted(&id, episode));
+    let markers =
+        digests.flat_map(|digest| ["erased", "deleted"].map(|kind| format!("\0{kind}-{digest}")));
+    let sentinel = consilience::Observation::new(&id).episodes(markers);
+    let header = consilience::Observation::new("\0erased-").episodes(["\0deletions"]);
+
+    space.trash().create()?;
+    let tombstones = space.replication().tombstones()?.unwrap();
+    tombstones.observe_all([sentinel, header]).map(drop)
+}
+
 /// Sends `to` the events that it is missing, as a custom transport would.
 pub fn pull(to: &Space, from: &Space) {
     while to.replication().versions().unwrap() != from.replication().versions().unwrap() {

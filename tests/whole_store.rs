@@ -29,6 +29,8 @@ mod regressions;
 use std::cell::Cell;
 use std::panic::catch_unwind;
 
+use consilience_crdt::replica::{Rule, without};
+
 use self::cluster::Cluster;
 use self::plan::{Step, random_steps};
 use crate::support::seeds;
@@ -80,5 +82,16 @@ fn random_histories_keep_the_promises() {
                 shrink(seed, steps, &cause)
             );
         }
+    }
+}
+
+#[test]
+#[ignore = "slow, but part of .ci/run"]
+fn the_histories_fail_without_the_retractions_of_peers_and_without_the_shared_counts() {
+    for rule in [Rule::RetractForPeers, Rule::SharedCounts] {
+        let fails = |seed| without(Some(rule), || failure(seed, &random_steps(seed)));
+        let cause = (1..200).find_map(fails);
+        println!("{rule:?}: {cause:?}");
+        assert!(cause.is_some(), "{rule:?}");
     }
 }

@@ -9,7 +9,7 @@
 //! names, or else the release build.
 //!
 //! Each host is a process of its own, and they connect over the loopback interface. A tenant has
-//! five beliefs without embeddings, except in `memory`, which waits for half an hour.
+//! five beliefs without embeddings, except in `memory`.
 //!
 //! Times are CPU times of one host, unless they are called elapsed.
 //! Traffic is the bytes that a host receives, without TCP headers.

@@ -8,6 +8,8 @@
 //! belief, and lists its beliefs. The episodes before the last `RUNS` runs are loaded in bulk. Each
 //! figure is a mean over all runs, and includes the background work of the store.
 //!
+//! A store is reopened twice, once after its files have left the page cache.
+//!
 //! The last tables measure a tenant that deletes episodes. `retention` prints only those.
 #![allow(clippy::cast_precision_loss)]
 
@@ -166,6 +168,26 @@ fn serve(name: &str, directory: &Path, runs: usize) -> Result<Vec<(&'static str,
     ])
 }
 
+/// Reopens a store whose files are not in the page cache, and lists all tenants.
+fn reopen_cold(name: &str, directory: &Path) -> Result<Vec<(&'static str, f64)>> {
+    let evict = "sync && find \"$0\" -type f -exec dd if={} iflag=nocache count=0 status=none \\;";
+    let mut shell = Command::new("sh");
+    assert!(shell.args(["-c", evict]).arg(directory).status()?.success());
+
+    let start = Instant::now();
+    let server = open(name, directory)?;
+    let opening = start.elapsed();
+    per_tenant(TENANTS, |_, tenant| list(&*server, tenant))?;
+    let listing = start.elapsed().saturating_sub(opening) / u32::try_from(TENANTS)?;
+    Ok(vec![
+        ("reopening with a cold disk cache, s", opening.as_secs_f64()),
+        (
+            "first listing then, elapsed ms",
+            listing.as_secs_f64() * 1e3,
+        ),
+    ])
+}
+
 fn reopen(name: &str, directory: &Path) -> Result<Vec<(&'static str, f64)>> {
     let start = Instant::now();
     let mut server = open(name, directory)?;
@@ -236,6 +258,7 @@ fn main() -> Result {
         let figures = match phase.as_str() {
             "load" => load(name, directory, count),
             "serve" => serve(name, directory, count),
+            "cold" => reopen_cold(name, directory),
             "age" => retention::age(name, directory, count),
             "retain" => retention::retain(name, directory),
             "replicate" if name == SERVERS[0] => retention::replicate(directory),
@@ -254,7 +277,12 @@ fn main() -> Result {
                 .ok_or("too many runs")?;
             compare(
                 &format!("{} episodes", episodes * BELIEFS * TENANTS),
-                &[("load", loaded), ("serve", runs), ("reopen", 0)],
+                &[
+                    ("load", loaded),
+                    ("serve", runs),
+                    ("cold", 0),
+                    ("reopen", 0),
+                ],
             )?;
         }
     }

@@ -22,4 +22,5 @@ pub use self::filter::{BeliefFilter, Unread};
 pub use self::groups::Groups;
 pub use self::matrix::EmbeddingMatrix;
 pub use self::members::{EpisodeSource, Member, Origin, cited};
+pub use self::overlaps::Overlaps;
 pub use self::summary::{BeliefSummaries, BeliefSummary};

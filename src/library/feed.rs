@@ -19,9 +19,11 @@ mod reconcile;
 mod remainders;
 mod run;
 mod series;
+mod served;
 mod unsaved;
 
 pub use self::by_meaning::with_suffix;
 pub use self::cached::{CachedFeed, FeedSnapshot};
 pub use self::handle::Feed;
 pub use self::run::Report;
+pub(crate) use self::served::ServedBeliefs;

@@ -227,7 +227,7 @@ mod writer;
 #[doc(hidden)]
 pub mod writer;
 
-pub use beliefs::{BeliefSummaries, BeliefSummary, Beliefs, CurrentBelief};
+pub use beliefs::{BeliefSummaries, BeliefSummary, Beliefs, CurrentBelief, Overlaps};
 #[doc(inline)]
 pub use consilience_crdt::model::{
     Contribution, Digest, EpisodeId, Field, FieldValue, Label, Metadata, Pattern, PatternId,
@@ -268,7 +268,7 @@ pub use store::NodeNames;
 pub use store::SpacePolicy;
 pub use store::{
     BeliefHit, Change, Cluster, Conflict, FeedCounters, Forgotten, HeldBack, Hit, Inspector,
-    Maintenance, Observation, OpenOptions, Overlaps, PatternGroup, Patterns, PeerId, QueryBuilder,
+    Maintenance, Observation, OpenOptions, PatternGroup, Patterns, PeerId, QueryBuilder,
     Replication, Retired, Space, Store, Ticket, Trash, Versions, Watch, WatchStream,
 };
 pub use transfer::Loaded;

@@ -29,6 +29,7 @@ mod upgrade;
 pub use blocks::Detail;
 pub use continuity::check_log_directory;
 pub use disk::Disk;
+pub use disk::unchecked::{Added, ChangedPattern};
 pub use drops::DroppedSpace;
 pub use index::checkpoint::Checkpoint;
 pub use index::directory::{

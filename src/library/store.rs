@@ -29,7 +29,6 @@ mod transport;
 mod trash;
 mod watch;
 
-pub use self::beliefs::Overlaps;
 pub(crate) use self::changed_spaces::ChangedSpaces;
 pub use self::cluster::Cluster;
 #[cfg(feature = "net")]

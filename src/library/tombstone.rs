@@ -111,13 +111,15 @@ pub use self::content::{
     expire, has_lost_text, keep_content, keeps_content, keeps_text, real_embedding, real_label,
 };
 pub use self::coverage::{CoveredPattern, Overrides, Related};
-pub use self::deleted::{ErasedHeader, NewDeletions, Retraction};
+pub use self::deleted::{ErasedHeader, Mentions, Retraction, deleted_digest, deletion_updates};
 pub use self::erased::Erased;
 pub use self::evidence::{Admission, EpisodeTimes, Evidence};
 pub use self::exemptions::SharedEpisodes;
 pub use self::index::{TombstoneIndex, Tombstones};
+pub use self::marker::salt::{Salt, tombstones_of};
 pub use self::marker::{
-    ANY_EVIDENCE, BY_MEANING, THRESHOLD_SETTING, is_blank, is_flag, is_sentinel, salted, space_of,
+    ANY_EVIDENCE, BY_MEANING, EpisodeDigest, THRESHOLD_SETTING, is_blank, is_flag, is_sentinel,
+    salted, space_of,
 };
 pub use self::record::Tombstone;
 pub use self::retired::RetiredHeader;

@@ -8,12 +8,12 @@
 //! Callers, listeners and readers only see a change once it is durable. After a failed commit, the
 //! thread discards the uncommitted changes and reopens the replicas from disk.
 
-mod awaited;
 mod batch;
 mod changes;
 mod clock;
 mod compaction;
 mod damage;
+mod deletions;
 mod drops;
 mod erasures;
 mod error;

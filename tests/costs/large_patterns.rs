@@ -187,7 +187,8 @@ fn a_cold_listing_reads_as_much_with_100_times_the_episodes() {
             let episodes =
                 (first..first + size).map(|each| digest(&each.to_le_bytes()).to_string());
             let belief = Observation::new(id).episodes(episodes).vector(&[1.0, 2.0]);
-            feed.by_meaning().unwrap().report([belief]).unwrap();
+            let report = feed.by_meaning().unwrap().report([belief]);
+            assert_eq!(report.unwrap().refused, []);
             store
         });
         let name = consilience::SpaceName::new("s").unwrap();
@@ -211,6 +212,65 @@ fn a_cold_listing_reads_as_much_with_100_times_the_episodes() {
     let [small, large] = [300, 30_000].map(cost);
     // The larger belief has twice the members, because both patterns are continued.
     assert!(large <= 3 * small, "{small} and {large} bytes");
+}
+
+#[test]
+fn a_cold_listing_and_a_first_deletion_read_as_much_with_100_times_the_deletions() {
+    let _guard = exclusive();
+    let cost = |deleted: usize| {
+        let store = Store::in_memory().unwrap();
+        let space = store.space("s").unwrap();
+        let episode = |number: usize| digest(&number.to_le_bytes()).to_string();
+        let delete = |numbers: std::ops::Range<usize>| {
+            let episodes = numbers.map(episode);
+            assert!(store.maintenance().retract_episodes("s", episodes).unwrap());
+        };
+        let belief = Observation::new("belief").episodes((0..1_000).map(episode));
+        delete(1_000..1_000 + deleted);
+        space.observe(belief.vector(&[1.0, 2.0])).unwrap();
+
+        let count = || {
+            let summaries = space.inspect().belief_summaries().unwrap();
+            summaries.get("belief").unwrap().episode_count
+        };
+        let listing = allocated(|| assert_eq!(count(), 1_000));
+        let deletion = allocated(|| {
+            delete(0..1);
+            assert_eq!(count(), 999);
+        });
+        [listing, deletion]
+    };
+    let [few, many] = [300, 30_000].map(cost);
+    let is_close = |(few, many): (usize, usize)| 2 * many <= 3 * few;
+    assert!(
+        std::iter::zip(few, many).all(is_close),
+        "{few:?} and {many:?} bytes"
+    );
+}
+
+#[test]
+fn a_deletion_costs_the_same_among_many_small_patterns() {
+    let _guard = exclusive();
+    assert_growth(300, 2, |size| {
+        let store = Store::in_memory().unwrap();
+        let note = |number: usize| {
+            let episode = format!("episode-{number}");
+            Observation::new(number.to_string()).quote(episode, "words")
+        };
+        let space = store.space("s").unwrap();
+        space.observe_all((0..size).map(note)).unwrap();
+        let delete = |number: usize| {
+            let episodes = [format!("episode-{number}")];
+            assert!(store.maintenance().retract_episodes("s", episodes).unwrap());
+            let text = space
+                .get(number.to_string())
+                .unwrap()
+                .and_then(|note| note.text);
+            assert_eq!(text, None);
+        };
+        delete(0);
+        allocated(|| (1..10).for_each(delete))
+    });
 }
 
 #[test]

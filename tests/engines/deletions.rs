@@ -1,6 +1,8 @@
 //! Deleted episodes and erased tenants stay deleted.
 
+mod merges;
 mod model;
+mod stored;
 
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};
@@ -233,40 +235,68 @@ fn quotes_that_have_missed_an_erasure_leave_the_files() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
-#[ignore = "needs root"]
-fn a_store_that_cannot_retract_redacts_its_reads_and_refuses_a_dump() {
-    let folder = tempfile::tempdir().unwrap();
-    let open = || Store::open(folder.path()).unwrap().space("s").unwrap();
-    let space = open();
+fn a_quote_goes_although_its_pattern_no_longer_cites_the_episode() {
+    let space = space();
+    delete(&space, "first");
+    for size in [1, 300] {
+        let episodes: Vec<_> = (0..size).map(|each| format!("{size}-{each}")).collect();
+        let note = Observation::new("note").episodes(&episodes);
+        space.observe(note.quote("quoted", "private")).unwrap();
+        let quoted = format!("quoted-{size}");
+        let note = Observation::new("note").quote(&quoted, "private");
+        space.observe(note).unwrap();
+        space.retract("note", [&quoted]).unwrap();
+
+        delete(&space, &quoted);
+        let mut dump = Vec::new();
+        space.dump(&mut dump).unwrap();
+        assert!(!String::from_utf8(dump).unwrap().contains(&quoted));
+    }
+}
+
+#[test]
+fn the_history_and_a_later_write_show_no_deleted_episode() {
+    let space = space();
     delete(&space, "secret");
     space.observe(rain(&["secret", "public"])).unwrap();
-    drop(space);
-
-    let mount = crate::support::mount::Mount::read_only(folder.path());
-    let space = open();
     let reads = format!(
-        "{:?} {:?} {:?} {:?} {:?}",
+        "{:?} {:?} {:?}",
         space.get("rain").unwrap(),
-        space.iter().collect::<Vec<_>>(),
         space.query().text("words").run().unwrap(),
-        space.query().vector(&[1.0, 0.0]).run().unwrap(),
         space.inspect().history("rain").unwrap(),
     );
     assert!(
         reads.contains("public") && !reads.contains("secret"),
         "{reads}"
     );
-    let mut dump = Vec::new();
-    let error = space.dump(&mut dump).unwrap_err();
-    assert!(error.to_string().contains("deleted episode"), "{error}");
-    drop(space);
-    mount.unmount();
+}
 
-    open().dump(&mut dump).unwrap();
-    let dump = String::from_utf8(dump).unwrap();
-    assert!(
-        dump.contains("public") && !dump.contains("secret"),
-        "{dump}"
-    );
+#[test]
+fn a_node_that_catches_up_in_batches_keeps_the_embedding_of_a_belief_whose_founders_are_deleted() {
+    let [origin, late] = [space(), space()];
+    assert_eq!(report(&origin, &[rain(&["1"])]).changed, 1);
+    let nothing = late.replication().versions().unwrap();
+    let first_batch = origin.replication().events_since(&nothing).unwrap();
+    assert_eq!(report(&origin, &[rain(&["2"])]).changed, 1);
+    delete(&origin, "1");
+
+    late.trash().create().unwrap();
+    let tombstones = |space: &Space| space.replication().tombstones().unwrap().unwrap();
+    crate::support::pull(&tombstones(&late), &tombstones(&origin));
+    late.replication().apply(&first_batch).unwrap();
+    model::send(&origin, &late);
+    assert!(late.get("rain").unwrap().unwrap().embedding.is_some());
+}
+
+#[test]
+fn a_feed_by_id_updates_the_confidence_of_a_large_pattern_that_has_lost_an_episode() {
+    let space = space();
+    let feed = space.feed("engine").unwrap();
+    let episodes = (0..2_000).map(|number| number.to_string());
+    let rain = Observation::new("rain").episodes(episodes).confidence(0.25);
+    assert_eq!(feed.report([rain]).unwrap().changed, 1);
+    delete(&space, "0");
+
+    let rain = Observation::new("rain").confidence(0.75);
+    assert_eq!(feed.report([rain]).unwrap().changed, 1);
 }

@@ -629,3 +629,17 @@ fn a_pattern_that_has_lost_its_embedding_to_damage_keeps_no_retracted_episode() 
         ],
     );
 }
+
+#[test]
+fn a_placed_node_sends_no_other_tenant_through_a_folder() {
+    run(
+        178_315,
+        &[
+            (1, 0, Place),
+            (1, 1, Learn(0)),
+            (1, 1, Exchange),
+            (0, 1, Exchange),
+            (0, 1, Check),
+        ],
+    );
+}

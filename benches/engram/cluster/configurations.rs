@@ -305,8 +305,6 @@ fn import_on_a_slow_link() -> Result<Figures> {
 /// Each tenant has 20 beliefs with 768 dimensions, 52 episodes and a quote, and is listed and
 /// recalled once.
 fn memory() -> Result<Figures> {
-    /// A host releases a tenant after 30 minutes, and looks for idle ones once a minute.
-    const IDLE_MINUTES: usize = 32;
     let cluster = Cluster::new(0)?;
     let mut node = cluster.start(0, None)?;
     let sizes = |node: &mut Node| -> Result<_> {
@@ -318,12 +316,6 @@ fn memory() -> Result<Figures> {
     let few = sizes(&mut node)?;
     node.ask(&format!("serve {} {TENANTS}", TENANTS / 10))?;
     let many = sizes(&mut node)?;
-    // Like Engram's scheduler, this repeats the run of an active tenant every few minutes.
-    for _ in 0..IDLE_MINUTES / 4 {
-        node.ask("serve 0 100")?;
-        thread::sleep(Duration::from_mins(4));
-    }
-    let idle = sizes(&mut node)?;
 
     Ok(vec![
         ("1,000 active tenants with embeddings, MB allocated", few.0),
@@ -333,10 +325,5 @@ fn memory() -> Result<Figures> {
             many.0,
         ),
         ("the same, MB resident", many.1),
-        (
-            "10,000 such tenants of which 100 stay active, MB allocated",
-            idle.0,
-        ),
-        ("the same, MB resident", idle.1),
     ])
 }

@@ -164,7 +164,6 @@ pub fn replicate(directory: &Path) -> Result<Vec<(&'static str, f64)>> {
     }
     let forget_one = mean(forget)?;
 
-    // The peer learns the ids of deleted episodes from their retractions, which uncited ones lack.
     let mut runs = kept().split_off(1);
     let mut uncited = Engine::new(4);
     let mut forget_run = |cited: usize| {

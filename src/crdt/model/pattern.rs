@@ -97,9 +97,6 @@ pub struct Sources {
     text_authors: Vec<(usize, ReplicaId)>,
     #[serde(default)]
     provenance: Provenance,
-    /// Whether the read has left out deleted episodes or quotes that are still stored.
-    #[serde(skip)]
-    pub is_redacted: bool,
     /// Whether the episodes are listed, sampled or omitted.
     #[serde(default, skip_serializing_if = "EpisodeForm::is_listed")]
     pub form: EpisodeForm,
@@ -120,10 +117,6 @@ pub enum EpisodeForm {
 }
 
 impl EpisodeForm {
-    #[expect(
-        clippy::trivially_copy_pass_by_ref,
-        reason = "serde passes a reference"
-    )]
     fn is_listed(&self) -> bool {
         *self == Self::Listed
     }
@@ -274,7 +267,6 @@ impl Pattern {
                 dissenters: dissenters(&text_authors),
                 text_authors,
                 provenance,
-                is_redacted: false,
                 form: EpisodeForm::Listed,
             }),
             episodes: entries.into_episodes(),
@@ -284,16 +276,15 @@ impl Pattern {
     /// Brings an earlier state of a pattern up to date. Returns `None` if the pattern has to be
     /// read again instead.
     pub fn edited(mut self, edit: &Edit) -> Option<Self> {
-        // An edit does not say how the list of manual episodes changes, or what was redacted.
+        // An edit does not say how the list of manual episodes changes.
         let Sources {
             has_manual_writes,
             manual_episodes,
-            is_redacted,
             ..
         } = &*self.sources;
         let is_applicable = match edit.kind {
             EditKind::Growth => !has_manual_writes || manual_episodes.is_some(),
-            EditKind::Removal => !has_manual_writes && manual_episodes.is_none() && !is_redacted,
+            EditKind::Removal => !has_manual_writes && manual_episodes.is_none(),
             EditKind::ManualWrite => false,
         };
         if !is_applicable {
@@ -396,7 +387,6 @@ impl Pattern {
                 dissenters: self.sources.dissenters.clone(),
                 text_authors: self.sources.text_authors.clone(),
                 provenance: self.sources.provenance.clone(),
-                is_redacted: self.sources.is_redacted,
                 form: EpisodeForm::Listed,
             }),
             ..*self

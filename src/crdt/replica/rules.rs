@@ -64,6 +64,12 @@ pub enum Rule {
     VerifyRollback,
     /// After a crash, the table of episodes and the shared counts are derived again.
     DeriveTorn,
+    /// A change to the table of episodes also changes the shared counts.
+    SharedCounts,
+    /// The writer also retracts the deleted episodes that meet through the changes of a peer.
+    RetractForPeers,
+    /// A space whose rows have changed without a check is searched for deleted episodes.
+    SearchUnchecked,
 }
 
 thread_local! { static OFF: Cell<Option<Rule>> = const { Cell::new(None) }; }
@@ -72,6 +78,12 @@ impl Rule {
     /// Whether the rule is in force on this thread. Without the feature `internals`, it always is.
     pub fn holds(self) -> bool {
         cfg!(not(feature = "internals")) || OFF.get() != Some(self)
+    }
+
+    /// Returns the rule that is switched off on this thread.
+    #[cfg(feature = "internals")]
+    pub fn switched_off() -> Option<Self> {
+        OFF.get()
     }
 }
 

@@ -416,6 +416,14 @@ pub struct Excerpt {
 }
 
 impl Excerpt {
+    /// The number of distinct episodes, including the omitted ones.
+    pub fn episode_count(&self) -> usize {
+        match &self.omitted {
+            Some(omitted) => omitted.episode_count,
+            None => self.entries.episodes().len(),
+        }
+    }
+
     /// Fails unless the index has a place for each content that the entries refer to.
     pub fn check_all_contents(&self) -> io::Result<()> {
         check_all_contents(&self.pattern, &self.entries, self.contents.len())

@@ -170,7 +170,7 @@ impl BeliefCache {
             let member = |id: &PatternId| {
                 let pattern = self.filter.get(patterns, id)?.clone();
                 let is_stored = Arc::ptr_eq(&pattern, patterns.get(id)?);
-                let origin = if is_stored && !pattern.sources.is_redacted {
+                let origin = if is_stored {
                     Origin::Stored
                 } else {
                     Origin::Filtered

@@ -5,7 +5,6 @@
 //! incrementally: a change to a pattern that is unrelated to any tombstone costs one comparison per
 //! tombstone, and a change to a tombstone one search for its neighbors.
 
-use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -31,8 +30,6 @@ pub struct BeliefFilter {
     changed_tombstones: BTreeSet<PatternId>,
     /// The erased episodes as of the last update.
     checked: Arc<Erased>,
-    /// The deleted episodes that the patterns are known not to cite.
-    pub redacted: Option<Arc<Erased>>,
     /// For each pattern, the ids of the tombstones that have its id or its meaning.
     related: BTreeMap<PatternId, BTreeSet<PatternId>>,
     /// The patterns to which engines have added erased episodes, and the patterns that deletions
@@ -138,6 +135,11 @@ impl BeliefFilter {
         Ok(previous.into_keys().chain(overridden).collect())
     }
 
+    /// Returns the tombstones of the last update.
+    pub fn tombstones(&self) -> Tombstones {
+        self.index.tombstones()
+    }
+
     /// Whether a tombstone or an erasure applies to a pattern, so that it has to stay whole.
     pub fn needs_episodes(&self, id: &PatternId) -> bool {
         self.related.contains_key(id) || self.citing_erased.contains(id)
@@ -185,28 +187,22 @@ impl BeliefFilter {
             unchecked.extend(patterns.keys().cloned());
         } else if !(Arc::ptr_eq(erased, &checked) || erased.is_empty() && checked.is_empty()) {
             let new = erased.since(&checked);
-            let is_redacted = matches!(&self.redacted, Some(redacted)
-                if !new.has_erasures() && erased.since(redacted).deleted_count() == 0);
-            let may_be_cited = !new.is_empty() && !is_redacted;
+            // A stored pattern has no deleted episode, but one in a dump may.
             let may_be_affected = |pattern: &Pattern| {
                 pattern.episode_count() == 0
-                    || may_be_cited
-                        && (!pattern.is_whole()
-                            || pattern.episodes.iter().any(|id| new.contains(id)))
+                    || new.has_erasures() && !pattern.is_whole()
+                    || pattern.is_whole() && pattern.episodes.iter().any(|id| new.contains(id))
             };
             let affected = patterns.values().filter(|pattern| may_be_affected(pattern));
             unchecked.extend(affected.map(|pattern| pattern.id.clone()));
             unchecked.append(&mut self.citing_erased);
         }
 
-        let may_hide_episodes = LazyCell::new(|| {
-            let redacted = self.redacted.clone().unwrap_or_default();
-            erased.binds_engines() || erased.since(&redacted).deleted_count() > 0
-        });
         for id in unchecked {
             match patterns.get(&id) {
                 Some(pattern) if !pattern.is_whole() => {
-                    self.unchecked.extend(may_hide_episodes.then(|| id.clone()));
+                    self.unchecked
+                        .extend(erased.binds_engines().then(|| id.clone()));
                     self.citing_erased.remove(&id)
                 }
                 Some(pattern)

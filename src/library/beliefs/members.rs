@@ -36,7 +36,7 @@ pub struct Member {
 pub enum Origin {
     /// The store has the same episodes.
     Stored,
-    /// Tombstones or deletions hide some of what the store has.
+    /// Tombstones or erasures hide some of what the store has.
     Filtered,
     /// The pattern is from a report that could not be stored.
     Unsaved,

@@ -1,13 +1,31 @@
 //! Finds the beliefs and the members that cite the same episodes, without reading all of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use consilience_crdt::model::{EpisodeId, Part, PatternId, sample_size};
 use itertools::Itertools;
 
-use super::members::count_episodes;
+use super::members::{cited, count_episodes};
 use super::summary::{BeliefSummaries, BeliefSummary};
 use crate::writer::Result;
+
+/// Counts of the ways in which the patterns of a space overlap. See
+/// [`Inspector::overlaps`](crate::Inspector::overlaps).
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[non_exhaustive]
+pub struct Overlaps {
+    /// Beliefs that cite exactly the same episodes as another belief but differ in meaning. Both
+    /// are kept. [`Inspector::other_meanings`](crate::Inspector::other_meanings) lists them.
+    pub other_meaning: usize,
+    /// Patterns that share an episode with another member of the same belief, apart from
+    /// continuations.
+    pub same_meaning: usize,
+    /// Patterns for which several nodes have set a confidence. The values are combined.
+    pub same_pattern: usize,
+    /// Patterns that nodes describe differently: see
+    /// [`Inspector::conflicts`](crate::Inspector::conflicts).
+    pub descriptions: usize,
+}
 
 impl BeliefSummary {
     /// The number of members that share an episode with an earlier one. Skips continuations.
@@ -19,12 +37,33 @@ impl BeliefSummary {
 
         let mut members = self.members.clone();
         members.retain(|member| Part::of_continuation(&member.id).is_none());
-        let prefixes = (1..=members.len()).map(|length| &members[..length]);
+        let (whole, sampled): (Vec<_>, Vec<_>) =
+            members.iter().cloned().partition(|each| each.is_whole());
+
+        // Only the store knows what a sampled member shares with the others.
+        let listed: BTreeSet<_> = whole.iter().flat_map(|each| &each.episodes).collect();
+        let listed = || listed.iter().copied().cloned().collect();
+        let queries = sampled.iter().map(|member| ([&**member], listed()));
+        let shared = cited(queries, &*self.source)?;
+        let prefixes = (0..=sampled.len()).map(|length| &sampled[..length]);
         let counts = count_episodes(&prefixes.collect_vec(), &*self.source)?;
-        let steps = counts.iter().tuple_windows().zip(members.iter().skip(1));
-        let overlapping =
-            steps.filter(|((before, after), member)| **after < **before + member.episode_count());
-        Ok(overlapping.count())
+        let mut answers = shared.iter().zip(counts.iter().tuple_windows());
+
+        let mut seen = BTreeSet::new();
+        let mut overlapping = 0;
+        for member in &members {
+            let answer = (!member.is_whole()).then(|| answers.next()).flatten();
+            let (episodes, overlaps_sampled) = match answer {
+                Some((shared, (before, after))) => {
+                    (shared, *after < before + member.episode_count())
+                }
+                None => (&member.episodes, false),
+            };
+            let expected = seen.len() + episodes.len();
+            seen.extend(episodes);
+            overlapping += usize::from(overlaps_sampled || seen.len() < expected);
+        }
+        Ok(overlapping)
     }
 
     /// Iterates over as many of the highest episodes as a sample has, in descending order.

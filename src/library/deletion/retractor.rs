@@ -1,14 +1,13 @@
-//! Keeps deleted episodes, and what engines wrote before an erasure, out of every read.
+//! Does the writes that follow from a deletion or from the erasure of a space, before a read.
 //!
-//! Such data can enter a space at any time: from a peer, the trash, a backup or a manual write.
-//! The retractor checks what has changed since its last run, and removes that data with ordinary
-//! events. For a space without deletions, this costs one lookup.
+//! The writer retracts deleted episodes by itself. What remains is to remove the patterns that this
+//! has emptied, and to undo what engines wrote before an erasure. For a space without either, this
+//! costs one lookup.
 //!
-//! Until then, reads are redacted, and a dump fails. Redaction takes no lock that is held across a
-//! commit, so it also works on a full, read-only or stalled disk.
+//! A passive read does neither, and takes no lock that is held across a commit. It therefore also
+//! works on a full, read-only or stalled disk.
 
-mod deletions;
-mod names;
+mod emptied;
 mod sentinels;
 mod space_erasure;
 
@@ -16,33 +15,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
-use self::deletions::{Deletions, must_disappear};
-use self::names::Names;
+use self::emptied::{Emptied, must_disappear};
 use self::sentinels::Sentinels;
 pub use self::space_erasure::{EngineWrites, SpaceErasure};
-use consilience_crdt::model::{Content, EpisodeId, Pattern, PatternId, SpaceName};
-use consilience_crdt::replica::State;
+use consilience_crdt::model::{EpisodeId, Pattern, PatternId, Quote, SpaceName};
 
 use self::space_erasure::{Plan, RecordsVersion};
 use super::continuations::StoredSeries;
 use crate::platform::environment;
-use crate::search::Search;
-use crate::storage::Detail;
-use crate::tombstone::{Erased, NewDeletions, space_of};
-use crate::writer::{Cursor, Error, ErrorKind, ReadMode, Result, Writer, lock};
+use crate::tombstone::{Erased, space_of, tombstones_of};
+use crate::writer::{PastChange, ReadMode, Result, Writer, lock};
 
-/// How long reads skip the retraction after it has failed, for example on a full disk.
+/// How long reads skip the writes after one has failed, for example on a full disk.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 pub struct Retractor {
-    writer: Writer,
+    pub(super) writer: Writer,
     is_read_only: bool,
     spaces: Mutex<BTreeMap<SpaceName, Arc<Watched>>>,
     /// Those of `spaces` that were erased as a whole.
     erased_spaces: Mutex<BTreeMap<SpaceName, Arc<Watched>>>,
     /// By tombstone space.
     sentinels: Mutex<BTreeMap<SpaceName, Arc<Sentinels>>>,
-    names: Arc<Names>,
 }
 
 /// An application's space, its tombstones, or the record of one of its feeds.
@@ -50,7 +44,7 @@ struct Watched {
     space: SpaceName,
     is_main: bool,
     sentinels: Arc<Sentinels>,
-    series: Arc<StoredSeries>,
+    series: StoredSeries,
     /// Held across commits, so a passive read must not lock it.
     progress: Mutex<Progress>,
 }
@@ -61,7 +55,7 @@ struct Progress {
     erasure: Option<SpaceErasure>,
     /// The state of those records at that time.
     records: RecordsVersion,
-    deletions: Option<Deletions>,
+    emptied: Emptied,
     failed_at: Option<SystemTime>,
 }
 
@@ -73,12 +67,11 @@ impl Retractor {
             spaces: Mutex::default(),
             erased_spaces: Mutex::default(),
             sentinels: Mutex::default(),
-            names: Arc::default(),
         }
     }
 
-    /// Loads the latest deletions of a space, and retracts them if `mode` allows that. A failure to
-    /// retract is only logged, so that the store stays readable.
+    /// Does the pending writes of a space, if `mode` allows that. A failure is only logged, so that
+    /// the store stays readable.
     pub(super) fn before_read(&self, space: &SpaceName, mode: ReadMode) -> Result<()> {
         let Some(watched) = self.load(space, mode)? else {
             return Ok(());
@@ -91,19 +84,21 @@ impl Retractor {
         Ok(())
     }
 
-    /// Loads the latest deletions of a space. Returns `None` if it has none, or if they cannot be
-    /// retracted in this `mode`.
+    /// Returns `None` if a space can have no pending writes, or if `mode` does not allow them.
     fn load(&self, space: &SpaceName, mode: ReadMode) -> Result<Option<Arc<Watched>>> {
+        if mode == ReadMode::Passive || self.is_read_only {
+            return Ok(None);
+        }
         let Some(watched) = self.watched(space) else {
             return Ok(None);
         };
-        let header = match watched.sentinels.load(&self.writer) {
+        let header = match watched.sentinels.header(&self.writer) {
             // The read fails too, unless it can be finished while the store closes.
             Err(error) if error.is_about_a_drop() || error.is_store_closed() => return Ok(None),
             header => header?,
         };
         let has_work = header.has_deletions || header.erased_at().is_some();
-        if !has_work || mode == ReadMode::Passive || self.is_read_only {
+        if !(watched.is_main && has_work) && self.writer.check_retracted(space).is_ok() {
             return Ok(None);
         }
         if watched.is_main && header.erased_at().is_some() {
@@ -112,7 +107,7 @@ impl Retractor {
         Ok(Some(watched))
     }
 
-    /// Whether the last retraction in a space has failed, and a later read has to repeat it.
+    /// Whether the last write in a space has failed, and a later read has to repeat it.
     pub fn has_failed(&self, space: &SpaceName) -> bool {
         matches!(self.watched(space), Some(watched) if lock(&watched.progress).failed_at.is_some())
     }
@@ -134,7 +129,7 @@ impl Retractor {
     }
 
     /// Prepares all spaces for a rewrite of the log, which copies whatever is still stored. Tries
-    /// every space, even one whose retraction has just failed, and returns the first error.
+    /// every space, even one whose write has just failed, and returns the first error.
     pub fn before_rewrite(&self) -> Result<()> {
         let retract = |space: &SpaceName| match self.load(space, ReadMode::MayWrite)? {
             Some(watched) => lock(&watched.progress).attempt(&watched, &self.writer),
@@ -142,60 +137,46 @@ impl Retractor {
         };
         let mut result = Ok(());
         for space in self.writer.spaces() {
-            let what = || format!("cannot retract the deleted episodes of space {space}");
+            let what = || format!("cannot remove the deleted data of space {space}");
             result = result.and(retract(&space).map_err(|error| error.context(&what())));
         }
         result
     }
 
     /// See [`Maintenance::retract_episodes`](crate::Maintenance::retract_episodes).
-    pub fn delete(
-        &self,
-        space: &SpaceName,
-        episodes: BTreeSet<EpisodeId>,
-        search: &Search,
-    ) -> Result<()> {
-        self.writer.create_space(&space_of(space))?;
+    pub fn delete(&self, space: &SpaceName, episodes: BTreeSet<EpisodeId>) -> Result<()> {
+        self.writer.delete_episodes(space.clone(), episodes)?;
+        self.before_read(space, ReadMode::MayWrite)
+    }
+
+    /// Removes the deleted episodes and their quotes from changes that were read from the log.
+    pub fn hide_deleted(&self, space: &SpaceName, changes: &mut [PastChange]) -> Result<()> {
         let Some(watched) = self.watched(space) else {
-            return self.writer.check_not_dropped(space);
+            return Ok(());
         };
-        let mut progress = lock(&watched.progress);
-        progress.update(&watched, &self.writer)?;
-        progress
-            .deletions(&watched)
-            .delete(episodes, &self.writer, search)
-    }
-
-    /// Returns what a read of `space` must not show, as of the start of the last read. Returns
-    /// `None` if no episode was deleted.
-    pub fn deleted(&self, space: &SpaceName) -> Option<Arc<Erased>> {
-        self.watched(space)?.sentinels.deleted()
-    }
-
-    /// Whether `space` is known to cite no deleted episode, as of the start of the last read.
-    pub fn has_retracted_all(&self, space: &SpaceName) -> bool {
-        let Some((watched, deleted)) = self.watched(space).zip(self.deleted(space)) else {
-            return true;
-        };
-        matches!(watched.progress.try_lock().as_deref(),
-            Ok(Progress { deletions: Some(all), .. }) if all.are_applied(&deleted, &self.writer))
-    }
-
-    /// Returns how little a view may read of a large pattern. Redacting takes all of its episodes.
-    pub fn detail_for_view(&self, space: &SpaceName) -> Detail {
-        if self.has_retracted_all(space) {
-            Detail::Sample
-        } else {
-            Detail::Episodes
+        if !watched.sentinels.header(&self.writer)?.has_deletions {
+            return Ok(());
         }
-    }
 
-    /// Prepares the deletions in `new` for a reader of `space` who is at the cursor `since`.
-    pub fn identify(&self, new: Erased, space: &SpaceName, since: Option<Cursor>) -> NewDeletions {
-        match self.watched(space) {
-            Some(watched) => watched.sentinels.identify(new, space, since, &self.writer),
-            None => NewDeletions::new(new, None, space.is_hidden()),
+        let mut named = Vec::new();
+        for change in &*changes {
+            let episodes = change.episodes.iter().chain(&change.removed);
+            named.extend(episodes.map(ToString::to_string));
+            let quote = change.text.as_ref().and_then(Quote::parse);
+            named.extend(quote.map(|quote| quote.episode));
         }
+        let named = Vec::from_iter(named.iter().map(String::as_str));
+        let deleted = self.writer.deleted_among(space, &named)?;
+        let erased = watched.sentinels.erased(&self.writer)?;
+        let is_kept = |episode: &str| !deleted.contains(episode) && !erased.is_deleted(episode);
+        for change in changes {
+            change.episodes.retain(|id| is_kept(id.as_str()));
+            change.removed.retain(|id| is_kept(id.as_str()));
+            change
+                .text
+                .take_if(|text| !Quote::is_allowed(text, is_kept));
+        }
+        Ok(())
     }
 
     /// Returns the continuations of these patterns that are stored or have a tombstone.
@@ -210,7 +191,8 @@ impl Retractor {
         Ok(found.into_iter().collect())
     }
 
-    /// Loads the erased and deleted episodes of a tombstone space. All readers share the result.
+    /// Loads the sentinels that the table of a tombstone space does not replace. All readers share
+    /// the result.
     pub fn erased(&self, tombstones: &SpaceName) -> Result<Arc<Erased>> {
         self.sentinels_of(tombstones).erased(&self.writer)
     }
@@ -219,24 +201,23 @@ impl Retractor {
         let mut all = lock(&self.sentinels);
         let entry = all.entry(tombstones.clone());
         entry
-            .or_insert_with(|| Sentinels::new(tombstones.clone(), self.names.clone()).into())
+            .or_insert_with(|| Sentinels::new(tombstones.clone()).into())
             .clone()
     }
 
-    /// Whether the next retraction that succeeds removes this redacted pattern.
-    pub(super) fn removes(&self, space: &SpaceName, pattern: &Pattern, deleted: &Erased) -> bool {
-        // A continuation may still have deleted episodes, so all of them have to be read.
-        let must_disappear = |watched: &Watched| {
-            must_disappear(
-                pattern,
-                deleted,
-                &watched.series,
-                Detail::Episodes,
-                &self.writer,
-            )
+    /// Whether a pattern is emptied, and goes as soon as the space can be written.
+    pub(super) fn removes(&self, space: &SpaceName, pattern: &Pattern) -> bool {
+        if pattern.episode_count() > 0 || pattern.sources.has_manual_writes {
+            return false;
+        }
+        let must_disappear = |watched: &Watched| -> Result<bool> {
+            if !watched.is_main || !watched.sentinels.header(&self.writer)?.has_deletions {
+                return Ok(false);
+            }
+            let erased = watched.sentinels.erased(&self.writer)?;
+            must_disappear(pattern, &erased, &watched.series, &self.writer)
         };
-        matches!(self.watched(space), Some(watched)
-                if watched.is_main && must_disappear(&watched) == Ok(true))
+        matches!(self.watched(space), Some(watched) if must_disappear(&watched) == Ok(true))
     }
 
     /// Returns the latest erasure of a whole space, if it has had one. Applies the erasure first,
@@ -253,7 +234,7 @@ impl Retractor {
     }
 
     /// Whether this node has yet to undo what its feeds wrote without knowing of an erasure of the
-    /// whole space. No redaction can hide those writes.
+    /// whole space.
     pub fn has_unapplied_erasure(&self, space: &SpaceName) -> Result<bool> {
         Ok(matches!(self.plan_erasure(space)?, Some(plan) if plan.undoes_writes()))
     }
@@ -262,7 +243,7 @@ impl Retractor {
         let Some(watched) = self.watched(space).filter(|watched| watched.is_main) else {
             return Ok(None);
         };
-        let time = watched.sentinels.load(&self.writer)?.erased_at();
+        let time = watched.sentinels.header(&self.writer)?.erased_at();
         time.map(|time| Plan::new(&self.writer, space, time))
             .transpose()
     }
@@ -278,16 +259,12 @@ impl Retractor {
         }
         self.writer.space(space)?;
 
-        let tombstones = match space.feed_target() {
-            _ if space.is_hidden() => space.clone(),
-            Some(target) => space_of(&SpaceName::new(target).ok()?),
-            None => space_of(space),
-        };
+        let tombstones = tombstones_of(space);
         let watched = Arc::new(Watched {
             space: space.clone(),
             is_main: tombstones == space_of(space),
             sentinels: self.sentinels_of(&tombstones),
-            series: StoredSeries::new(space.clone()).into(),
+            series: StoredSeries::new(space.clone()),
             progress: Mutex::default(),
         });
         Some(
@@ -308,7 +285,7 @@ impl Progress {
             Err(error) => {
                 if self.failed_at.replace(environment::now()).is_none() {
                     let space = &watched.space;
-                    tracing::warn!(%space, %error, "cannot retract deleted episodes yet");
+                    tracing::warn!(%space, %error, "cannot remove deleted data yet");
                 }
                 return Err(error);
             }
@@ -317,7 +294,8 @@ impl Progress {
     }
 
     fn update(&mut self, watched: &Watched, writer: &Writer) -> Result<()> {
-        let header = watched.sentinels.load(writer)?;
+        writer.retry_retractions(&watched.space)?;
+        let header = watched.sentinels.header(writer)?;
         let time = header.erased_at().filter(|_| watched.is_main);
         if time.is_some() {
             let records = RecordsVersion::read(writer)?;
@@ -333,42 +311,11 @@ impl Progress {
             self.erasure = Some(plan.apply(writer, &watched.space)?);
         }
 
-        if !header.has_deletions {
-            self.deletions = None;
+        if !watched.is_main || !header.has_deletions {
+            self.emptied = Emptied::default();
             return Ok(());
         }
-        self.deletions(watched).retract(writer, None)
+        let erased = watched.sentinels.erased(writer)?;
+        self.emptied.remove(&watched.series, erased, writer)
     }
-
-    fn deletions(&mut self, watched: &Watched) -> &mut Deletions {
-        self.deletions.get_or_insert_with(|| {
-            Deletions::new(watched.sentinels.clone(), watched.series.clone())
-        })
-    }
-}
-
-/// Fails with [`ErrorKind::Busy`] if one of `states` still has a deleted episode or a quote of one.
-pub fn check_retracted<'a>(
-    space: &SpaceName,
-    states: impl Iterator<Item = &'a State>,
-    deleted: &Erased,
-) -> Result<()> {
-    for state in states {
-        let id = &state.pattern;
-        let texts = state.contents.iter().filter_map(|content| match content {
-            Content::Text(text) => Some(text),
-            _ => None,
-        });
-        if deleted
-            .retraction(id, &state.entries.episodes(), texts, space.is_hidden())
-            .is_some()
-        {
-            let message = format!(
-                "pattern \"{id}\" has a deleted episode that cannot be retracted now; try again \
-                 after the running sync, or with a copy of the store on a disk that can be written"
-            );
-            return Err(Error::new(ErrorKind::Busy, message));
-        }
-    }
-    Ok(())
 }

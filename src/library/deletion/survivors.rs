@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use consilience_crdt::model::{Change, Pattern, PatternId, Snapshot, SpaceName};
+use consilience_crdt::model::{Change, Key, Pattern, PatternId, Snapshot, SpaceName};
 
 use super::retractor::Retractor;
 use crate::search::{PatternSelection, Search};
@@ -116,8 +116,14 @@ impl RecentTombstones {
                 };
             }
         } else {
-            let patterns = writer.tombstones(&self.space)?.into_iter();
-            let patterns = patterns.filter(|each| !holds_digests(&each.id));
+            let mut patterns = Vec::new();
+            let mut next = Some(Key::default());
+            while let Some(from) = next {
+                let page;
+                (page, next) = writer.tombstones(&self.space, from)?;
+                patterns.extend(page);
+            }
+            let patterns = patterns.into_iter().filter(|each| !holds_digests(&each.id));
             self.snapshot = Arc::new(
                 patterns
                     .map(|each| (each.id.clone(), Arc::new(each)))

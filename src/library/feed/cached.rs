@@ -1,23 +1,18 @@
-//! [`CachedFeed`]: a feed, and a cache of the space's beliefs in the engine's own pattern type.
-//!
-//! The cache is rebuilt when the beliefs have changed.
-//! A report that cannot be stored is kept in memory and overlaid on the stored beliefs.
-//! The overlay is filtered against the tombstones at each rebuild, and is left out if that fails,
-//! so a storage error never reveals a removed pattern.
+//! [`CachedFeed`]: the beliefs that a feed serves, converted to the engine's own pattern type.
 
+use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
-use std::{fmt, mem};
 
 use consilience_crdt::model::Pattern;
 
 use super::handle::Feed;
-use super::overlay::{overlay, overlay_summaries};
+use super::overlay::overlay;
 use super::run::Report;
-use crate::beliefs::{BeliefSummaries, BeliefSummary, Beliefs};
-use crate::platform::environment;
-use crate::store::{FeedCounters, Observation, Space};
-use crate::writer::{ErrorKind, ErrorReason, Result, lock, milliseconds, unless_dropped};
+use super::served::{Listing, ServedBeliefs};
+use crate::beliefs::{BeliefSummary, Beliefs};
+use crate::store::{FeedCounters, Observation};
+use crate::writer::{Result, lock};
 
 /// Connects a consolidation engine to a space: stores its reports, and serves the beliefs of all
 /// nodes in the engine's pattern type `P`. `S` holds the engine's statistics about a run.
@@ -51,20 +46,15 @@ use crate::writer::{ErrorKind, ErrorReason, Result, lock, milliseconds, unless_d
 /// # Ok::<(), consilience::Error>(())
 /// ```
 pub struct CachedFeed<P, S = ()> {
-    feed: Feed,
-    /// The feed through which snapshots are read.
-    reader: Feed,
+    served: ServedBeliefs,
     convert: Convert<P>,
-    is_int8: bool,
-    /// Held during a report, so that a retry of an earlier report cannot overtake it.
-    reporting: Mutex<()>,
     cache: Mutex<Cache<P, S>>,
 }
 
 impl<P, S> fmt::Debug for CachedFeed<P, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CachedFeed")
-            .field("feed", &self.feed)
+            .field("feed", &self.served.feed)
             .finish_non_exhaustive()
     }
 }
@@ -86,45 +76,14 @@ pub struct FeedSnapshot<P, S = ()> {
 enum Convert<P> {
     Whole(fn(&Pattern) -> Option<P>),
     Summary(fn(&BeliefSummary) -> Option<P>),
-    /// Like `Summary`, for a type that keeps the summary.
-    Shared(fn(&Arc<BeliefSummary>) -> Option<P>),
-}
-
-/// The beliefs of the store, in the form that is converted.
-#[derive(Clone)]
-enum Stored {
-    /// No belief may be served, or none has been read yet.
-    Withheld,
-    Whole(Arc<Beliefs>),
-    Summaries(Arc<BeliefSummaries>),
-}
-
-impl Stored {
-    fn is(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Withheld, Self::Withheld) => true,
-            (Self::Whole(a), Self::Whole(b)) => Arc::ptr_eq(a, b),
-            (Self::Summaries(a), Self::Summaries(b)) => Arc::ptr_eq(a, b),
-            _ => false,
-        }
-    }
 }
 
 struct Cache<P, S> {
-    /// The stored beliefs that `converted` was built from.
-    stored: Stored,
-    /// The latest report, if it could not be stored.
-    unsaved: Vec<Observation>,
+    /// What `converted` was built from, unless the whole beliefs could not be read then.
+    listing: Option<Arc<Listing>>,
+    /// The whole beliefs that were read last, if they are converted.
+    whole: Arc<Beliefs>,
     converted: Arc<[P]>,
-    /// Whether `unsaved` has changed since `converted` was built.
-    is_stale: bool,
-    /// Whether the space has changed since the last attempt to store `unsaved`. That suggests that
-    /// the disk has free space again.
-    is_retry_due: bool,
-    /// Whether the latest read failed, so that an outage is logged only once.
-    is_failing: bool,
-    last_observed: Option<SystemTime>,
-    reported_at: Option<SystemTime>,
     stats: S,
 }
 
@@ -132,7 +91,6 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
     /// Wraps `feed`. `convert` turns a belief into the engine's type, or returns `None` to leave it
     /// out, for example because its embedding has other dimensions.
     pub fn new(feed: Feed, convert: fn(&Pattern) -> Option<P>) -> Self {
-        feed.spaces.patterns.store.note_feed();
         Self::converting(feed, Convert::Whole(convert))
     }
 
@@ -143,44 +101,20 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
     /// not know which were removed. A store that has served a feed while it was connected without
     /// peers is not new. Connect the store first.
     pub fn summarizing(feed: Feed, convert: fn(&BeliefSummary) -> Option<P>) -> Self {
-        feed.spaces.patterns.store.note_feed();
         Self::converting(feed, Convert::Summary(convert))
     }
 
-    /// Like [`CachedFeed::summarizing`], but neither this call nor [`CachedFeed::current`] writes.
-    /// The owner must call [`CachedFeed::catch_up`] from time to time.
-    pub(crate) fn passive(feed: Feed, convert: fn(&Arc<BeliefSummary>) -> Option<P>) -> Self {
-        let mut cached = Self::converting(feed, Convert::Shared(convert));
-        cached.reader.spaces.patterns = cached.feed.spaces.patterns.passive();
-        cached
-    }
-
     fn converting(feed: Feed, convert: Convert<P>) -> Self {
-        let space = &feed.spaces.patterns;
-        // The monitor shows the counters from now on.
-        space.store.count(&space.name, |_| {});
-        if !matches!(convert, Convert::Whole(_)) {
-            // The monitor reports the wait from now on. Each snapshot asks again.
-            let _ = space.store.awaits_first_sync();
-        }
-
+        feed.spaces.patterns.store.note_feed();
         let cache = Cache {
-            stored: Stored::Withheld,
-            unsaved: Vec::new(),
+            listing: None,
+            whole: Arc::default(),
             converted: Arc::default(),
-            is_stale: false,
-            is_retry_due: false,
-            is_failing: false,
-            last_observed: None,
-            reported_at: None,
             stats: S::default(),
         };
         Self {
-            reader: feed.clone(),
-            feed,
+            served: ServedBeliefs::new(feed, matches!(convert, Convert::Summary(_))),
             convert,
-            is_int8: false,
-            reporting: Mutex::default(),
             cache: Mutex::new(cache),
         }
     }
@@ -188,11 +122,9 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
     /// Applies [`Observation::int8`] to every reported pattern, which stores and sends embeddings
     /// at a quarter of their size.
     #[must_use]
-    pub fn int8(self) -> Self {
-        Self {
-            is_int8: true,
-            ..self
-        }
+    pub fn int8(mut self) -> Self {
+        self.served.is_int8 = true;
+        self
     }
 
     /// Stores the result of a run with [`Feed::report`], and records the run's statistics. Blocks
@@ -200,24 +132,18 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
     /// the result. A report to a dropped space returns an error, but is not a failure.
     ///
     /// If the report fails, `observations` is iterated a second time and kept in memory until it
-    /// has been stored or the next report replaces it. Nothing is kept after [`ErrorKind::Closed`].
+    /// has been stored or the next report replaces it. Nothing is kept after
+    /// [`ErrorKind::Closed`](crate::ErrorKind::Closed).
     pub fn report<I>(&self, observations: I, stats: S) -> Result<Report>
     where
         I: IntoIterator<Item = Observation> + Clone,
     {
-        let _reporting = lock(&self.reporting);
-        let result = self.store(observations.clone());
-        self.count(&result);
-
-        let mut cache = lock(&self.cache);
-        let unsaved = if should_retry(&result) {
-            observations.into_iter().collect()
-        } else {
-            Vec::new()
-        };
-        self.after_attempt(&mut cache, unsaved);
-        cache.reported_at = Some(environment::now());
-        cache.stats = stats;
+        let record = || lock(&self.cache).stats = stats;
+        let result = self.served.report(observations, record);
+        if result.is_err() {
+            // The next read may fail too, and should then have the latest beliefs.
+            self.current();
+        }
         result
     }
 
@@ -232,234 +158,49 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
     /// The first call reads the whole space, and the first call after a change converts every
     /// belief. This only waits for a write to retry a failed report after the space has changed.
     pub fn snapshot(&self) -> FeedSnapshot<P, S> {
-        self.retry();
+        self.served.retry();
         self.current()
     }
 
-    /// Keeps a later read that fails from serving the beliefs that were read last.
-    pub(crate) fn discard_cache(&self) {
+    fn current(&self) -> FeedSnapshot<P, S> {
         let mut cache = lock(&self.cache);
-        cache.stored = Stored::Withheld;
-        cache.is_stale = true;
-    }
-
-    /// Frees all that the next call can load again, and returns whether that has succeeded. It
-    /// fails while a report is unsaved, or the feed is in use.
-    pub(crate) fn release(&self) -> bool {
-        let Ok(mut cache) = self.cache.try_lock() else {
-            return false;
-        };
-        if !cache.unsaved.is_empty() {
-            return false;
+        let (listing, updated_at) = self.served.current();
+        if !matches!(&cache.listing, Some(old) if Arc::ptr_eq(old, &listing)) {
+            self.convert(listing, &mut cache);
         }
-        let stored = mem::replace(&mut cache.stored, Stored::Withheld);
-        let converted = mem::take(&mut cache.converted);
-        cache.is_stale = true;
-        drop(cache);
-
-        drop((stored, converted));
-        self.feed.release()
-    }
-
-    /// Does the writes that passive reads leave undone. Returns whether none remains, so that only
-    /// a change or a report calls for another attempt.
-    pub(crate) fn catch_up(&self) -> bool {
-        let spaces = [&self.feed.spaces.tombstones, &self.feed.spaces.patterns];
-        let are_applied = spaces.map(Space::try_apply_deletions);
-        self.retry();
-        are_applied == [true; 2] && lock(&self.cache).unsaved.is_empty()
-    }
-
-    /// Like [`CachedFeed::snapshot`], without retrying a report.
-    pub(crate) fn current(&self) -> FeedSnapshot<P, S> {
-        let mut cache = lock(&self.cache);
-        self.refresh(&mut cache);
-
-        let updated_at = cache.reported_at.or(cache.last_observed);
         FeedSnapshot {
             beliefs: cache.converted.clone(),
-            updated_at: updated_at.unwrap_or_else(environment::now),
+            updated_at,
             stats: cache.stats.clone(),
         }
     }
 
     /// Returns the counters of this feed's space.
     pub fn counters(&self) -> FeedCounters {
-        let space = &self.feed.spaces.patterns;
-        space.store.feed_counters(&space.name).unwrap_or_default()
+        self.served.counters()
     }
 
-    fn store(&self, observations: impl IntoIterator<Item = Observation>) -> Result<Report> {
-        let quantize = |mut observation: Observation| {
-            observation.is_int8 |= self.is_int8;
-            observation
-        };
-        let result = self.feed.report(observations.into_iter().map(quantize));
-
-        let space = self.feed.spaces.patterns.name();
-        match &result {
-            Ok(report) => {
-                for (pattern, error) in &report.refused {
-                    tracing::warn!(space, pattern, %error, "cannot store a pattern");
+    fn convert(&self, listing: Arc<Listing>, cache: &mut Cache<P, S>) {
+        let mut is_current = true;
+        cache.converted = match (&self.convert, &listing.unsaved) {
+            (Convert::Summary(convert), _) => {
+                let beliefs = listing.beliefs.iter();
+                beliefs.filter_map(|belief| convert(belief)).collect()
+            }
+            (Convert::Whole(convert), Some(unsaved)) => {
+                match self.served.feed.spaces.patterns.current_beliefs() {
+                    Ok(whole) => cache.whole = whole,
+                    // A failure that lasts also fails the next listing, which reports it.
+                    Err(_) => is_current = false,
                 }
+                let beliefs = overlay(&cache.whole, unsaved.clone());
+                beliefs.iter().filter_map(|each| convert(each)).collect()
             }
-            Err(_) if is_dropped(&result) => {
-                tracing::debug!(space, "ignored a consolidation run of a dropped space");
+            (Convert::Whole(_), None) => {
+                cache.whole = Arc::default();
+                Arc::default()
             }
-            Err(error) => tracing::error!(space, %error, "cannot store a consolidation run"),
-        }
-        result
-    }
-
-    fn count(&self, result: &Result<Report>) {
-        let space = &self.feed.spaces.patterns;
-        let refused = result.as_ref().map_or(0, |report| report.refused.len());
-        space.store.count(&space.name, |counters| {
-            counters.reports += 1;
-            counters.failures += u64::from(result.is_err() && !is_dropped(result) || refused > 0);
-            counters.refused_patterns += refused as u64;
-        });
-    }
-
-    /// Retries a failed report if that is due. Other threads can read during the attempt.
-    fn retry(&self) {
-        // A report that is in progress replaces the failed one.
-        let Ok(_reporting) = self.reporting.try_lock() else {
-            return;
         };
-        let cache = lock(&self.cache);
-        let has_changed = || matches!(self.read(), Ok(new) if !new.is(&cache.stored));
-        if cache.unsaved.is_empty() || !cache.is_retry_due && !has_changed() {
-            return;
-        }
-        let mut unsaved = cache.unsaved.clone();
-        drop(cache);
-
-        if !should_retry(&self.store(unsaved.iter().cloned())) {
-            unsaved.clear();
-        }
-        self.after_attempt(&mut lock(&self.cache), unsaved);
+        cache.listing = is_current.then_some(listing);
     }
-
-    /// Records what remains `unsaved` after an attempt to store a report.
-    fn after_attempt(&self, cache: &mut Cache<P, S>, unsaved: Vec<Observation>) {
-        cache.set_unsaved(unsaved);
-        // A failed attempt may have stored some patterns, which is no sign that writes work again.
-        if !cache.unsaved.is_empty() {
-            self.refresh(cache);
-        }
-        cache.is_retry_due = false;
-    }
-
-    /// Rebuilds the converted beliefs if they are out of date.
-    fn refresh(&self, cache: &mut Cache<P, S>) {
-        let space = self.feed.spaces.patterns.name();
-        let current = self.read();
-        if matches!(current, Ok(Stored::Withheld)) {
-            cache.set_unsaved(Vec::new());
-        }
-        if let (Err(error), false) = (&current, cache.is_failing) {
-            tracing::error!(space, %error, "cannot read the beliefs; serving the cached ones");
-        }
-        cache.is_failing = current.is_err();
-        if cache.is_failing {
-            let Space { store, name, .. } = &self.feed.spaces.patterns;
-            store.count(name, |counters| counters.read_failures += 1);
-        }
-
-        let stored = current.unwrap_or_else(|_| cache.stored.clone());
-        cache.is_retry_due |= !stored.is(&cache.stored);
-        if stored.is(&cache.stored) && !cache.is_stale {
-            return;
-        }
-
-        let unsaved = self.visible(&cache.unsaved).unwrap_or_else(|error| {
-            tracing::warn!(space, %error, "cannot read the tombstones; hiding unsaved patterns");
-            Vec::new()
-        });
-        let mut converted = Vec::new();
-        cache.last_observed = None;
-        let mut add = |belief: &Pattern, value: Option<P>| {
-            cache.last_observed = cache.last_observed.max(belief.last_observed());
-            converted.extend(value);
-        };
-        let with_unsaved = |stored: &BeliefSummaries, unsaved| {
-            let source = self.reader.spaces.patterns.episode_source();
-            overlay_summaries(stored, unsaved, &source).unwrap_or_else(|error| {
-                tracing::warn!(space, %error, "cannot read the episodes; hiding unsaved patterns");
-                stored.iter().cloned().collect()
-            })
-        };
-        match (&stored, &self.convert) {
-            (Stored::Whole(beliefs), Convert::Whole(convert)) => {
-                for belief in overlay(beliefs, unsaved) {
-                    add(&belief, convert(&belief));
-                }
-            }
-            (Stored::Summaries(summaries), Convert::Summary(convert)) => {
-                for belief in with_unsaved(summaries, unsaved) {
-                    add(&belief.pattern, convert(&belief));
-                }
-            }
-            (Stored::Summaries(summaries), Convert::Shared(convert)) => {
-                for belief in with_unsaved(summaries, unsaved) {
-                    add(&belief.pattern, convert(&belief));
-                }
-            }
-            _ => {}
-        }
-        cache.converted = converted.into();
-        cache.stored = stored;
-        cache.is_stale = false;
-    }
-
-    /// Reads the beliefs, unless this node may not know all removals.
-    fn read(&self) -> Result<Stored> {
-        let space = &self.reader.spaces.patterns;
-        let read = || match self.convert {
-            _ if !space.exists()? || space.awaits_removals()? => Ok(Stored::Withheld),
-            Convert::Whole(_) => space.current_beliefs().map(Stored::Whole),
-            _ if space.store.awaits_first_sync()? => Ok(Stored::Withheld),
-            _ => space.summaries().map(Stored::Summaries),
-        };
-        Ok(unless_dropped(read())?.unwrap_or(Stored::Withheld))
-    }
-
-    /// Converts the valid observations that no tombstone suppresses to patterns.
-    fn visible(&self, unsaved: &[Observation]) -> Result<Vec<Pattern>> {
-        if unsaved.is_empty() {
-            return Ok(Vec::new());
-        }
-        let store = &self.feed.spaces.patterns.store;
-        // The incarnations are locked while they are being saved.
-        let replica = match store.local() {
-            Some(local) => local.writer.id(),
-            None => store.incarnations()?.replica,
-        };
-        let now = milliseconds(environment::now());
-        let unsuppressed = self.reader.unsuppressed(unsaved.to_vec())?;
-        Ok(unsuppressed
-            .into_iter()
-            .filter_map(|observation| observation.validate().ok())
-            .map(|observation| Pattern::from_observation(observation, replica, now))
-            .collect())
-    }
-}
-
-impl<P, S> Cache<P, S> {
-    fn set_unsaved(&mut self, unsaved: Vec<Observation>) {
-        self.is_stale |= !self.unsaved.is_empty() || !unsaved.is_empty();
-        self.unsaved = unsaved;
-    }
-}
-
-fn is_dropped<T>(result: &Result<T>) -> bool {
-    matches!(result, Err(error) if error.reason() == Some(ErrorReason::SpaceDropped))
-}
-
-/// Whether a report failed for a reason that may pass, such as a full disk.
-fn should_retry(result: &Result<Report>) -> bool {
-    result
-        .as_ref()
-        .is_err_and(|error| error.kind() != ErrorKind::Closed)
 }

@@ -1,9 +1,11 @@
-//! Drops the episodes of a report that were erased, or are older than an erasure of the space.
+//! Drops the episodes of a report that are erased, deleted, or older than an erasure of the space.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
+
+use itertools::Itertools;
 
 use crate::deletion::SpaceErasure;
 use crate::platform::environment;
@@ -12,8 +14,14 @@ use crate::store::{Observation, Space};
 use crate::tombstone::{Erased, TombstoneIndex};
 use crate::writer::{Result, milliseconds};
 
+/// The episodes of several observations are looked up together, up to these limits.
+const BATCH_EPISODES: usize = 65_536;
+const BATCH_OBSERVATIONS: usize = 1024;
+
 pub struct ErasureFilter {
     erased: Arc<Erased>,
+    /// The space, if it has deletions.
+    with_deletions: Option<Space>,
     pub erasure: Option<SpaceErasure>,
     /// The number of episodes that were dropped for their time.
     pub dropped: Cell<usize>,
@@ -25,14 +33,41 @@ impl ErasureFilter {
     pub fn new(space: &Space, tombstones: &TombstoneIndex) -> Result<Self> {
         Ok(Self {
             erased: tombstones.erased().clone(),
+            with_deletions: tombstones.has_deletions().then(|| space.passive()),
             erasure: space.call(Call::space_erasure)?,
             dropped: Cell::new(0),
             oldest: milliseconds(environment::now()).into(),
         })
     }
 
+    /// Filters the episodes of each observation, and drops those of which nothing may be stored.
+    pub fn apply(
+        &self,
+        observations: impl Iterator<Item = Observation>,
+    ) -> impl Iterator<Item = Result<Observation>> {
+        let mut kept = observations
+            .filter_map(|mut new| self.drop_erased(&mut new).then_some(new))
+            .fuse();
+        let next_batch = move || {
+            let mut batch = vec![kept.next()?];
+            let Some(space) = &self.with_deletions else {
+                return Some(Ok(batch));
+            };
+            let mut size = batch[0].episodes.len();
+            while size < BATCH_EPISODES
+                && batch.len() < BATCH_OBSERVATIONS
+                && let Some(next) = kept.next()
+            {
+                size += next.episodes.len();
+                batch.push(next);
+            }
+            Some(drop_deleted(batch, space))
+        };
+        std::iter::from_fn(next_batch).flatten_ok()
+    }
+
     /// Returns `false` if nothing of the observation may be stored.
-    pub fn apply(&self, new: &mut Observation) -> bool {
+    fn drop_erased(&self, new: &mut Observation) -> bool {
         let cutoff = self.erasure.map(|erasure| erasure.cutoff);
         let is_kept = |time: Option<SystemTime>| match time.map(milliseconds) {
             Some(time) if Some(time) <= cutoff => false,
@@ -57,4 +92,15 @@ impl ErasureFilter {
             .set(self.dropped.get() + count - new.episodes.len());
         !new.episodes.is_empty() && self.erased.filter(&mut new.episodes)
     }
+}
+
+fn drop_deleted(mut batch: Vec<Observation>, space: &Space) -> Result<Vec<Observation>> {
+    let episodes = batch.iter().flat_map(|new| &new.episodes);
+    let deleted = space.deleted_among(episodes.cloned().collect())?;
+    batch.retain_mut(|new| {
+        let had_none = new.episodes.is_empty();
+        new.episodes.retain(|episode| !deleted.contains(episode));
+        had_none || !new.episodes.is_empty()
+    });
+    Ok(batch)
 }

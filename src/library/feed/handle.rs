@@ -217,7 +217,10 @@ impl Feed {
 
         let filter = ErasureFilter::new(&self.spaces.patterns, &run.state.tombstones)?;
         run.filter = Some(&filter);
-        let observations = observations.filter_map(|mut new| filter.apply(&mut new).then_some(new));
+        let mut filtered = Ok(());
+        let observations = filter
+            .apply(observations)
+            .map_while(|kept| kept.map_err(|error| filtered = Err(error)).ok());
         let mut warnings = Warnings::default();
         let mut observations = observations.inspect(|observation| {
             warnings.check(observation);
@@ -235,6 +238,7 @@ impl Feed {
                 .map(|()| BTreeSet::new())
         };
         warnings.dropped_fields.extend(ignored?);
+        filtered?;
         run.report.before_erasure = filter.dropped.get();
 
         // A report confirms the opinions that it leaves unchanged.

@@ -2,6 +2,7 @@
 //! disk is full.
 
 use consilience_crdt::model::{self, Quote, Snapshot};
+use itertools::Itertools;
 
 use super::erasures::ErasureFilter;
 use super::handle::Feed;
@@ -26,13 +27,10 @@ impl Feed {
     /// nothing.
     ///
     /// The observations do not count as new evidence, because they cannot be recorded.
-    pub(crate) fn unsuppressed(
-        &self,
-        mut observations: Vec<Observation>,
-    ) -> Result<Vec<Observation>> {
+    pub(crate) fn unsuppressed(&self, observations: Vec<Observation>) -> Result<Vec<Observation>> {
         let index = self.spaces.patterns.tombstone_index()?;
         let filter = ErasureFilter::new(&self.spaces.patterns, &index)?;
-        observations.retain_mut(|observation| filter.apply(observation));
+        let mut observations: Vec<_> = filter.apply(observations.into_iter()).try_collect()?;
         let times = observations
             .iter_mut()
             .flat_map(Observation::take_episode_times)

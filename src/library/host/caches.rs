@@ -1,20 +1,16 @@
 //! What a tenant keeps in memory, and the budget that all tenants of a host share for that.
 //!
 //! Once the budget is exceeded, the tenants that were used least recently are **evicted**. Only
-//! what the next call can load again is released. An unsaved report stays, and so does the state of
-//! the retractor, because reads would show deleted episodes without it.
+//! what the next call can load again is released. An unsaved report stays.
 
 use std::collections::{BTreeMap, HashMap};
-use std::mem;
 use std::sync::{Arc, Mutex};
 
 use consilience_crdt::model::SpaceName;
 
-use crate::beliefs::BeliefSummary;
-use crate::feed::CachedFeed;
+use crate::feed::ServedBeliefs;
 use crate::platform::environment::{Limit, lowered};
 use crate::store::Space;
-use crate::tombstone::TombstoneIndex;
 use crate::writer::lock;
 
 /// Holds about 150 tenants with 20 beliefs of 768 dimensions each.
@@ -28,29 +24,10 @@ const TENANTS_MAX: usize = 1024;
 pub struct Caches {
     /// A passive handle to a space that may not exist.
     pub space: Space,
-    pub feed: CachedFeed<Arc<BeliefSummary>>,
-    /// Held during a report.
-    pub tombstones: Mutex<TombstoneIndex>,
+    pub feed: ServedBeliefs,
 }
 
 impl Caches {
-    pub fn new(space: Space, feed: CachedFeed<Arc<BeliefSummary>>) -> Self {
-        Self {
-            space,
-            feed,
-            tombstones: Mutex::default(),
-        }
-    }
-
-    /// Releases the caches, and returns whether that has succeeded. Never waits for a call.
-    pub fn release(&self) -> bool {
-        let Ok(mut tombstones) = self.tombstones.try_lock() else {
-            return false;
-        };
-        drop(mem::take(&mut *tombstones));
-        self.feed.release()
-    }
-
     /// Returns about how many bytes the caches take, or `None` if they are in use.
     fn size(&self) -> Option<usize> {
         Some(self.space.view_size()? + self.space.tombstone_space().view_size()?)
@@ -95,7 +72,7 @@ impl Budget {
         drop(loaded);
 
         for (tenant, size) in evicted {
-            if !tenant.release() {
+            if !tenant.feed.release() {
                 let mut loaded = lock(&self.loaded);
                 loaded.remove(&tenant.space.name);
                 loaded.push(tenant, size);

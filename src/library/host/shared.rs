@@ -85,7 +85,8 @@ impl Shared {
         })
     }
 
-    /// From now on, retracts the tenant's deleted episodes, and retries its failed reports.
+    /// From now on, does the writes that the tenant's reads leave undone, and retries its
+    /// failed reports.
     pub fn keep_up(&self, tenant: Arc<Caches>) {
         // The monitor may load the tenant before any call does.
         self.budget.charge(&tenant);

@@ -1,6 +1,6 @@
 //! [`Tenant`]: the reports and beliefs of one space of a host.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, BinaryHeap};
 use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -10,13 +10,13 @@ use twox_hash::XxHash64;
 
 use super::caches::Caches;
 use super::shared::Shared;
-use crate::beliefs::BeliefSummary;
-use crate::feed::{CachedFeed, Feed, Report, with_suffix};
+use crate::beliefs::{BeliefCache, BeliefSummary};
+use crate::feed::{Feed, Report, ServedBeliefs, with_suffix};
 use crate::process::NetworkCall;
 use crate::search::Keywords;
 use crate::store::{BeliefHit, Observation, Space};
-use crate::tombstone::TombstoneIndex;
-use crate::writer::{ErrorKind, Result, lock, unless_dropped};
+use crate::tombstone::Tombstones;
+use crate::writer::{ErrorKind, Result, unless_dropped};
 
 /// The name of the feed. Engram's earlier adapters used it too, so their stores need no new space.
 const ENGINE: &str = "engram";
@@ -36,7 +36,7 @@ const SUFFIX_DIGITS: usize = 8;
 /// - The search index of a large tenant outgrows its 16 MiB of memory, and is written to a file.
 /// - The read needs a page of the index that sled has evicted, and has yet to write.
 ///
-/// A deleted episode is hidden as soon as its deletion has arrived. After the erasure of its space
+/// A deleted episode is gone as soon as its deletion is stored here. After the erasure of its space
 /// on another node, a tenant has no beliefs until a background thread has applied that.
 ///
 /// The tenants of a host share 64 MB of memory for their beliefs. One that has not been used for
@@ -63,8 +63,10 @@ impl fmt::Debug for Tenant {
 impl Tenant {
     pub(super) fn open(space: &Space, shared: Arc<Shared>) -> Result<Self> {
         let feed = Feed::for_tenant(space, ENGINE, shared.default_threshold)?;
-        let feed = CachedFeed::passive(feed, |belief| is_served(belief).then(|| belief.clone()));
-        let caches = Arc::new(Caches::new(space.passive(), feed));
+        let caches = Arc::new(Caches {
+            space: space.passive(),
+            feed: ServedBeliefs::passive(feed),
+        });
         shared.keep_up(caches.clone());
         Ok(Self { caches, shared })
     }
@@ -80,7 +82,7 @@ impl Tenant {
     /// [`quote_episodes`](crate::ConnectionSettings::quote_episodes) is set.
     ///
     /// Failures are also logged and counted in the metrics. A run that could not be stored is
-    /// [listed from memory and retried](CachedFeed::report), unless the tenant has no space yet.
+    /// [listed from memory and retried](crate::CachedFeed::report), unless the tenant has no space yet.
     pub fn report(
         &self,
         run: impl IntoIterator<Item = Observation, IntoIter: Clone>,
@@ -88,11 +90,11 @@ impl Tenant {
     ) -> Result<Report> {
         self.write(|| {
             // If the tombstones cannot be read, the report fails too, and counts that.
-            let tombstones = self.caches.space.tombstone_snapshot().unwrap_or_default();
-            let mut index = lock(&self.caches.tombstones);
-            index.rebuild(tombstones);
-            let complete = |found| self.complete(found, &episode, &index);
-            let report = self.caches.feed.report(run.into_iter().map(complete), ());
+            let read = |_: &_, cache: &mut BeliefCache| cache.filter.tombstones();
+            let tombstones = self.caches.space.with_beliefs(read).unwrap_or_default();
+            let complete = |found| self.complete(found, &episode, &tombstones);
+            let run = run.into_iter().map(complete);
+            let report = self.caches.feed.report(run, || {});
             Ok(unless_dropped(report)?.unwrap_or_default())
         })
     }
@@ -104,7 +106,7 @@ impl Tenant {
     /// If the store cannot be read, this logs and counts the error, and returns the last result
     /// that is still in memory.
     pub fn beliefs(&self) -> Arc<[Arc<BeliefSummary>]> {
-        self.using(|caches| caches.feed.current().beliefs)
+        self.using(|caches| caches.feed.current().0.with_episodes.clone())
     }
 
     /// Returns the one of [`beliefs`](Self::beliefs) that has this id, or had it before a merge.
@@ -122,7 +124,7 @@ impl Tenant {
 
     /// Returns the time of the latest report: see [`crate::FeedSnapshot::updated_at`].
     pub fn updated_at(&self) -> SystemTime {
-        self.using(|caches| caches.feed.current().updated_at)
+        self.using(|caches| caches.feed.current().1)
     }
 
     /// Returns up to `limit` beliefs that match the words of `text`, best first. Without
@@ -214,7 +216,7 @@ impl Tenant {
     #[cfg(feature = "internals")]
     #[doc(hidden)]
     pub fn release(&self) {
-        self.caches.release();
+        self.caches.feed.release();
     }
 
     /// Runs `call`, and then charges what it has loaded to the budget of the host.
@@ -236,30 +238,35 @@ impl Tenant {
         &self,
         mut found: Observation,
         episode: &dyn Fn(&str) -> Option<(SystemTime, String)>,
-        tombstones: &TombstoneIndex,
+        tombstones: &Tombstones,
     ) -> Observation {
         let needs_quote = self.shared.quotes_episodes && found.text.is_none();
         let is_excluded =
-            |id| matches!(EpisodeId::new(id), Ok(id) if tombstones.erased().excludes(&id));
-        let mut quote = None;
+            |id| matches!(EpisodeId::new(id), Ok(id) if tombstones.erased.excludes(&id));
+        let mut quotes = Vec::new();
         for id in &found.episodes {
             let Some((time, words)) = episode(id) else {
                 continue;
             };
             found.episode_times.push((id.clone(), time));
             if needs_quote && !is_excluded(id) {
-                // A removed belief returns with only its newest episodes.
-                quote = quote.max(Some((time, id.clone(), words)));
+                quotes.push((time, id.clone(), words));
             }
         }
-        if let Some((_, id, words)) = quote {
+        // A removed belief returns with only its newest episodes.
+        let mut quotes = BinaryHeap::from(quotes);
+        let is_kept = |(_, id, _): &(_, String, _)| {
+            let deleted = || self.caches.space.passive().deleted_among(vec![id.clone()]);
+            !tombstones.has_deletions() || matches!(deleted(), Ok(deleted) if deleted.is_empty())
+        };
+        if let Some((_, id, words)) = std::iter::from_fn(|| quotes.pop()).find(is_kept) {
             found = found.quote(id, words);
         }
 
         // An earlier adapter's pattern was removed under the engine's own id.
         if let Some(vector) = &found.embedding
             && let Ok(id) = PatternId::new(&found.pattern)
-            && tombstones.active_position(&id).is_none()
+            && !tombstones.is_removed(&id)
         {
             let hash = format!(
                 "{:016x}",

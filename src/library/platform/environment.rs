@@ -10,6 +10,8 @@ use std::time::SystemTime;
 
 #[cfg(feature = "internals")]
 use consilience_crdt::model::SampleLimits;
+#[cfg(feature = "internals")]
+use consilience_crdt::replica::{Rule, without};
 
 /// A size that tests lower, so that little data reaches the code for large stores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,7 +82,7 @@ pub trait Environment: Send + Sync {
     /// Runs before this thread queues a job for the writer thread.
     fn before_job(&self) {}
 
-    /// Whether deletions write hints. Tests turn this off to get stored markers without hints.
+    /// Whether erasures write hints. Tests turn this off to get stored markers without hints.
     fn writes_hints(&self) -> bool {
         true
     }
@@ -121,14 +123,16 @@ pub fn enter(environment: Arc<dyn Environment>) {
 /// Wraps the function of a new thread, so that it runs in the environment of this one.
 pub(crate) fn inherit<T>(run: impl FnOnce() -> T) -> impl FnOnce() -> T {
     #[cfg(feature = "internals")]
-    let environment = current();
-    move || {
-        #[cfg(feature = "internals")]
-        if let Some(environment) = environment {
-            enter(environment);
+    let run = {
+        let (environment, rule) = (current(), Rule::switched_off());
+        move || {
+            if let Some(environment) = environment {
+                enter(environment);
+            }
+            without(rule, run)
         }
-        run()
-    }
+    };
+    run
 }
 
 /// Returns the wall-clock time.

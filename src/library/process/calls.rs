@@ -33,6 +33,7 @@ use super::status::{Incarnations, QuickStatus};
 use crate::deletion::{self, EngineWrites, Shows, SpaceErasure};
 use crate::erasure::{self, Erasure, Progress, Review};
 use crate::search::{PatternSelection, SearchHit};
+use crate::storage::Detail;
 use crate::writer::{
     Changes, CitationQuery, Cursor, Damage, DumpChanges, DumpStart, Latencies, Loss, Page,
     PastChange, ReadMode, Reported, Result, Writes,
@@ -87,7 +88,7 @@ impl Call {
 /// Defines [`Call`], [`Reply`] and [`dispatch`] from rows of the form
 /// `constructor = Name(fields) -> Result, effect, timeout, encoder, shows => implementation;`.
 ///
-/// `shows` is a variant or a constructor of [`Shows`], and decides about deleted episodes.
+/// `shows` is a variant or a constructor of [`Shows`], and decides what precedes the read.
 macro_rules! calls {
     (|$local:ident, $writer:ident, $search:ident, $client:ident, $mode:ident| $(
         $(#[$meta:meta])* $new:ident = $name:ident $(($($field:ident: $type:ty),*))?
@@ -151,40 +152,52 @@ calls! {
     spaces = Spaces -> Vec<SpaceName>, Read, SHORT, encode, Nothing => local.spaces();
     create_space = CreateSpace(space: SpaceName) -> (), Control, SHORT, encode, Nothing
         => local.create_space(&space)?;
-    view = View(space: SpaceName) -> (Digest, usize), Read, SHORT, encode, ids(space)
+    view = View(space: SpaceName) -> (Digest, usize), Read, SHORT, encode, state(space)
         => writer.totals(&space)?;
     get = Get(space: SpaceName, id: PatternId)
-        -> Option<Pattern>, Read, SHORT, encode_fields, content(space)
+        -> Option<Pattern>, Read, SHORT, encode_fields, patterns(space)
         => writer.get(&space, &id)?;
-    ids = Ids(space: SpaceName, from: Key) -> Page<PatternId>, Read, SHORT, encode, ids(space)
+    ids = Ids(space: SpaceName, from: Key) -> Page<PatternId>, Read, SHORT, encode, state(space)
         => writer.ids(&space, from)?;
     page = Page(space: SpaceName, from: Key)
-        -> Page<Pattern>, Read, SHORT, encode_fields, content(space)
+        -> Page<Pattern>, Read, SHORT, encode_fields, patterns(space)
         => writer.page(&space, from)?;
     /// Like `get`, but may return only a sample of the episodes.
     get_sampled = GetSampled(space: SpaceName, id: PatternId)
-        -> Option<Pattern>, Read, SHORT, encode_fields, content(space)
-        => writer.get_with(&space, &id, local.retractor.detail_for_view(&space))?;
+        -> Option<Pattern>, Read, SHORT, encode_fields, patterns(space)
+        => writer.get_with(&space, &id, Detail::Sample)?;
     /// Like `page`, but may return only samples of the episodes.
     sampled_page = SampledPage(space: SpaceName, from: Key)
-        -> Page<Pattern>, Read, SHORT, encode_fields, content(space)
-        => writer.page_with(&space, from, local.retractor.detail_for_view(&space))?;
+        -> Page<Pattern>, Read, SHORT, encode_fields, patterns(space)
+        => writer.page_with(&space, from, Detail::Sample)?;
+    /// Like `page` for a tombstone space, but may leave out the markers that hold digests.
+    tombstones = Tombstones(space: SpaceName, from: Key)
+        -> Page<Pattern>, Read, SHORT, encode_fields, state(space)
+        => writer.tombstones(&space, from)?;
+    /// Returns those of the episodes that were deleted with the salt of the space.
+    deleted_among = DeletedAmong(space: SpaceName, episodes: Vec<String>)
+        -> BTreeSet<String>, Read, LONG, encode, Nothing
+        => writer.deleted_among_reported(&space, &episodes)?;
     /// Returns the number of distinct episodes in each group of patterns.
     count_episodes = CountEpisodes(space: SpaceName, groups: Vec<Vec<PatternId>>)
-        -> Vec<usize>, Read, SHORT, encode, ids(space)
+        -> Vec<usize>, Read, SHORT, encode, state(space)
         => writer.count_episodes(&space, &groups)?;
     /// For each query, returns those of its episodes that any of its patterns cites.
     cited = Cited(space: SpaceName, queries: Vec<CitationQuery>)
-        -> Vec<BTreeSet<EpisodeId>>, Read, LONG, encode, ids(space)
+        -> Vec<BTreeSet<EpisodeId>>, Read, LONG, encode, state(space)
         => writer.cited(&space, queries.iter().map(|(ids, sought)| (&**ids, sought)))?;
     citing = Citing(space: SpaceName, episode: EpisodeId)
-        -> Vec<PatternId>, Read, LONG, encode, ids(space)
+        -> Vec<PatternId>, Read, LONG, encode, state(space)
         => search.citing(&space, &[episode].into())?;
     /// With `is_full`, includes the changes that are not in the log.
     history = History(space: SpaceName, id: PatternId, is_full: bool)
-        -> Vec<PastChange>, Read, LONG, encode_fields, content(space)
-        => writer.history(&space, &id, is_full)?;
-    states = States(space: SpaceName, from: Key) -> Page<State>, Read, SHORT, encode, content(space)
+        -> Vec<PastChange>, Read, LONG, encode_fields, state(space)
+        => {
+            let mut changes = writer.history(&space, &id, is_full)?;
+            local.retractor.hide_deleted(&space, &mut changes)?;
+            changes
+        };
+    states = States(space: SpaceName, from: Key) -> Page<State>, Read, SHORT, encode, state(space)
         => writer.states(&space, from)?;
     hashes = Hashes(space: SpaceName, dots: Vec<Dot>) -> Vec<Hash4>, Read, SHORT, encode, Nothing
         => writer.hashes(&space, dots)?;
@@ -211,11 +224,11 @@ calls! {
         -> usize, Write, LONG, encode, Nothing
         => writer.bring_back(space, states)?;
     dimensions = Dimensions(space: SpaceName)
-        -> BTreeMap<usize, usize>, Read, LONG, encode, ids(space)
+        -> BTreeMap<usize, usize>, Read, LONG, encode, state(space)
         => search.dimensions(&space)?;
     /// Long-polls for changes. The last field is the timeout in milliseconds.
     changes = Changes(space: SpaceName, cursor: Option<Cursor>, wait: u64)
-        -> Changes, Read, SHORT, encode, ids(space)
+        -> Changes, Read, SHORT, encode, state(space)
         => writer.changes(&space, cursor, Duration::from_millis(wait))?;
     /// One step of a pull. All steps must use the same connection.
     pull = Pull(space: SpaceName, response: Option<Response>) -> Next, Write, LONG, encode, Nothing
@@ -266,15 +279,15 @@ calls! {
     erase_now = EraseNow(request: Erasure) -> bool, Write, LONG, encode, Nothing
         => local.erase(request)?;
     matching = Matching(space: SpaceName, fields: Metadata)
-        -> Vec<PatternId>, Read, LONG, encode, ids(space)
+        -> Vec<PatternId>, Read, LONG, encode, state(space)
         => search.matching(&space, &fields)?;
     /// Full-text search within a selection.
     search = Search(space: SpaceName, words: String, count: usize, among: PatternSelection)
-        -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
+        -> Vec<SearchHit>, Read, LONG, encode_fields, patterns(space)
         => search.full_text(&space, &words, count, &among)?;
     /// Vector search within a selection.
     similar = Similar(space: SpaceName, query: Vec<f32>, count: usize, among: PatternSelection)
-        -> Vec<SearchHit>, Read, LONG, encode_fields, content(space)
+        -> Vec<SearchHit>, Read, LONG, encode_fields, patterns(space)
         => search.similar(&space, &query, count, &among, |_| true)?;
     /// Returns a number that changes when the space is dropped and added again.
     generation = Generation(space: SpaceName) -> u32, Read, SHORT, encode, Nothing
@@ -314,7 +327,7 @@ calls! {
         => writer.awaits_tombstones(space, mode)?;
     /// Returns the ids of the patterns that may be selected, unless those are many.
     candidates = Candidates(space: SpaceName, among: PatternSelection)
-        -> Option<Vec<PatternId>>, Read, LONG, encode, ids(space)
+        -> Option<Vec<PatternId>>, Read, LONG, encode, state(space)
         => search.candidates(&space, &among)?;
     /// Returns the continuations of some patterns, including removed ones.
     continuations = Continuations(space: SpaceName, ids: Vec<PatternId>)
@@ -335,7 +348,7 @@ calls! {
     /// Deletes episodes from a whole space, for good.
     retract_episodes = RetractEpisodes(space: SpaceName, episodes: BTreeSet<EpisodeId>)
         -> (), Write, LONG, encode, Nothing
-        => local.retractor.delete(&space, episodes, search)?;
+        => local.retractor.delete(&space, episodes)?;
     /// Returns the latest erasure of a whole space.
     space_erasure = SpaceErasure(space: SpaceName)
         -> Option<SpaceErasure>, Read, LONG, encode, Nothing
@@ -348,9 +361,9 @@ calls! {
     quick_status = QuickStatus -> QuickStatus, Read, SHORT, encode, Nothing
         => local.quick_status()?;
     /// Returns a digest that changes with the space but needs no pattern, and the pattern count.
-    state_digest = StateDigest(space: SpaceName) -> (Digest, usize), Read, SHORT, encode, ids(space)
+    state_digest = StateDigest(space: SpaceName) -> (Digest, usize), Read, SHORT, encode, state(space)
         => writer.inspect(&space, |replica| Ok((replica.state_digest()?, replica.len())))?;
-    pattern_count = PatternCount(space: SpaceName) -> usize, Read, SHORT, encode, ids(space)
+    pattern_count = PatternCount(space: SpaceName) -> usize, Read, SHORT, encode, state(space)
         => writer.pattern_count(&space)?;
     known_damage = KnownDamage -> Vec<String>, Read, SHORT, encode, Nothing
         => writer.known_damage()?;
@@ -358,11 +371,11 @@ calls! {
         => writer.has_damaged_log(&space);
     losses = Losses -> BTreeMap<SpaceName, Loss>, Read, SHORT, encode_fields, Nothing
         => writer.losses()?;
-    start_dump = StartDump(space: SpaceName) -> DumpStart, Read, LONG, encode_fields, ids(space)
+    start_dump = StartDump(space: SpaceName) -> DumpStart, Read, LONG, encode_fields, state(space)
         => writer.start_dump(&space)?;
     /// Compares a space with the digests of the patterns that a dump has written.
     dump_changes = DumpChanges(space: SpaceName, start: DumpStart, of: Arc<BTreeMap<Key, Digest>>)
-        -> DumpChanges, Read, LONG, encode, content(space)
+        -> DumpChanges, Read, LONG, encode, state(space)
         => writer.dump_changes(&space, start, of)?;
     /// Removes patterns from the space and then from its tombstones, in one commit.
     remove_with_tombstones = RemoveWithTombstones(space: SpaceName, removals: Writes)

@@ -290,7 +290,7 @@ impl Local {
         self.writer.compact()?;
         self.search.clear(|_| true);
 
-        // The log still has deleted episodes. The freed disk space may allow their retraction.
+        // The log still has deleted data. The freed disk space may allow its removal.
         if retracted.is_err() {
             self.retractor.before_rewrite()?;
             self.writer.compact()?;

@@ -12,6 +12,7 @@
 //!
 //! The table also lists the small patterns that an engine has written and that have an embedding,
 //! because those form beliefs with large ones. Listing every pattern would slow down bulk loads.
+//! The marker of a deletion is an episode of a sentinel, which the table of the tombstones lists.
 //!
 //! The blocks hold the data, and the other rows follow from the blocks. `edit.rs` applies every
 //! change to all of them. `derive.rs` computes the others anew, after a crash and for `verify`.
@@ -27,6 +28,7 @@ mod derive;
 mod edit;
 mod groups;
 mod head;
+mod lookups;
 mod read;
 mod recovery;
 mod rows;
@@ -39,6 +41,7 @@ pub(super) use self::derive::corrections;
 pub(super) use self::groups::count_episodes;
 pub use self::head::Head;
 pub(super) use self::head::Row;
+pub(super) use self::lookups::{LOOKUPS_PER_BATCH, Question, answered, find_cited, lookups};
 pub use self::read::Detail;
 pub(super) use self::read::add_pairs;
 pub(super) use self::recovery::{Interrupted, correct_space, lay_out, repair_torn_rows};

@@ -8,8 +8,10 @@
 //! The index can hold what a damaged log has lost, so recovery does not blame it for a temporary
 //! error in reading the log: see [`Disk::check_log_reads`].
 
+mod changes;
 mod damage;
 mod rotation;
+pub(super) mod unchecked;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,6 +24,7 @@ use consilience_crdt::model::{Dot, Key, SpaceName, Versions};
 use consilience_crdt::replica::{Position, Record};
 use crdts::CmRDT;
 
+use self::unchecked::Unchecked;
 use super::binding::{Binder, Binding};
 use super::blocks::{Context, Interrupted, PatternRows, Rows, has_table, repair_torn_rows};
 use super::continuity::check_continuity;
@@ -107,6 +110,7 @@ pub struct Disk {
     must_remove_position: bool,
     /// The number of snapshots of patterns in the next commit.
     staged_snapshots: usize,
+    unchecked: Unchecked,
 }
 
 /// The in-memory state of a space.
@@ -243,6 +247,7 @@ impl Disk {
             replayed_from: None,
             must_remove_position: false,
             staged_snapshots: 0,
+            unchecked: Unchecked::default(),
         };
 
         // A damaged row, whether found now or later, invalidates the whole index.
@@ -283,6 +288,7 @@ impl Disk {
         disk.reader.index.clear()?;
         disk.binder = Binder::default();
         disk.load(None)?;
+        disk.mark_all_unchecked()?;
         disk.rebuild = (disk.unindexed > 0).then(|| Rebuild::new(cause, disk.unindexed));
         Ok(disk)
     }
@@ -306,10 +312,15 @@ impl Disk {
 
     /// Converts the rows of episodes if they have an earlier layout, and repairs those that a crash
     /// has torn.
-    fn recover_episodes(&self, position: Position, binding: &Binding) -> io::Result<()> {
+    fn recover_episodes(&mut self, position: Position, binding: &Binding) -> io::Result<()> {
         // A checkpoint is written atomically.
         if self.is_fast_path() {
             return Ok(());
+        }
+
+        let is_current = rows::has_current_layout(self.reader.index.get(POSITION)?);
+        if !is_current {
+            self.mark_all_unchecked()?;
         }
 
         let index = &*self.reader.index;
@@ -319,7 +330,7 @@ impl Disk {
         };
         let spaces = self.spaces().collect();
         let interrupted = Interrupted::find(index, &self.log, position..end, &spaces)?;
-        if rows::has_current_layout(index.get(POSITION)?) {
+        if is_current {
             repair_torn_rows(index, &self.log, &interrupted, &spaces)
         } else {
             sorted_blocks::convert(index, &self.log, position, &interrupted, &spaces)
@@ -336,6 +347,7 @@ impl Disk {
         self.spaces.clear();
         self.numbers.clear();
         self.unindexed = 0;
+        self.load_unchecked()?;
 
         let index = &self.reader.index;
         let spaces = &mut self.spaces;
@@ -707,7 +719,7 @@ impl Disk {
     }
 
     /// Makes the next commit fail with `error`, so that none of its changes is stored.
-    pub(super) fn fail_commit(&mut self, error: &io::Error) {
+    pub fn fail_commit(&mut self, error: &io::Error) {
         self.write_failure = Some(copy_error(error));
     }
 
@@ -725,6 +737,9 @@ impl Disk {
         self.ensure_writable()?;
         for (key, events) in std::mem::take(&mut self.staged_events) {
             self.stage(key, Some(encode(&events)));
+        }
+        if std::mem::take(&mut self.unchecked.is_unsaved) {
+            self.stage(rows::UNCHECKED.into(), self.unchecked.row());
         }
         if let Some(position) = self.staged_position.take() {
             self.stage(POSITION.into(), Some(rows::encode_position(position)));
@@ -809,6 +824,7 @@ impl Disk {
         self.staged_bytes = 0;
         self.staged_events.clear();
         self.staged_position = None;
+        self.unchecked.changes.clear();
         self.log.undo();
     }
 
@@ -1067,7 +1083,7 @@ impl Disk {
         let Some(known) = self.spaces.get(&space).map(|space| space.has_table) else {
             return Err(io::Error::other("the space has been dropped"));
         };
-        let (result, had_table) = self.read_index(|disk| {
+        let (result, is_indexed) = self.read_index(|disk| {
             let rows = Rows::new(&*disk.reader.index, space).with_staged(&disk.staged);
             let context = Context {
                 name: &disk.spaces[&space].name,
@@ -1078,7 +1094,7 @@ impl Disk {
             Ok((result, context.has_table))
         })?;
 
-        let has_table = had_table || updates.iter().any(|(key, _)| rows::is_of_episodes(key));
+        let has_table = is_indexed || updates.iter().any(|(key, _)| rows::is_of_episodes(key));
         if Some(has_table) != known {
             let state = self.spaces.entry(space);
             state.and_modify(|space| space.has_table = Some(has_table));
@@ -1094,7 +1110,10 @@ impl Disk {
         self.read_index(|disk| disk.reader.index.get(key))
     }
 
-    fn read_index<T>(&mut self, read: impl FnOnce(&Self) -> io::Result<T>) -> io::Result<T> {
+    pub(super) fn read_index<T>(
+        &mut self,
+        read: impl FnOnce(&Self) -> io::Result<T>,
+    ) -> io::Result<T> {
         if let Some(error) = &self.index_failure {
             return Err(copy_error(error));
         }

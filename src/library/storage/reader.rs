@@ -15,7 +15,8 @@ use consilience_crdt::model::{
 use consilience_crdt::replica::{self, Excerpt, Place, Places, Position, Record, check_content};
 
 use super::blocks::{
-    Detail, Head, PatternRows, Row, Rows, Table, corrections, count_episodes, owner_of,
+    Detail, Head, LOOKUPS_PER_BATCH, PatternRows, Question, Row, Rows, Table, answered,
+    corrections, count_episodes, lookups, owner_of,
 };
 use super::contents::{all_contents, content, take};
 use super::index::rows;
@@ -27,13 +28,12 @@ use super::log::runs::Runs;
 use super::log::{self, RawRecord};
 use super::lost::read_bound;
 use super::sharing::lock;
+use crate::tombstone::EpisodeDigest;
 
 /// Typical size of a record without its embeddings and texts, in bytes.
 const RECORD_OVERHEAD: usize = 512;
 /// The most bytes by which the encoding of an embedding or a text exceeds its size.
 const CONTENT_OVERHEAD: usize = 64;
-/// A commit waits for at most this many lookups in a table, which take a few milliseconds.
-const LOOKUPS_PER_LOCK: usize = 512;
 /// The encoding of a [`Record::Event`] up to its two fields.
 const EVENT_PREFIX: &[u8] = b"\x81\xa5Event\x92";
 
@@ -158,9 +158,10 @@ impl Reader {
 
         // In this order, each row of the table is read once.
         lookups.sort_unstable_by_key(|(digest, ..)| *digest);
-        for lookups in lookups.chunks(LOOKUPS_PER_LOCK) {
+        for lookups in lookups.chunks(LOOKUPS_PER_BATCH) {
             self.consistently(space, |rows| {
-                let mut table = Table::new(rows, name);
+                let digests = lookups.iter().map(|(digest, ..)| digest);
+                let mut table = Table::with_rows_of(rows, name, digests)?;
                 for &(digest, index, episode) in lookups {
                     if table.is_cited_by(&digest, &owners[index])? {
                         cited[index].push(episode.clone());
@@ -170,6 +171,42 @@ impl Reader {
             })?;
         }
         Ok(cited.into_iter().map(BTreeSet::from_iter).collect())
+    }
+
+    /// Returns those `episodes` that the table of a space does not have as cited.
+    pub fn unlisted_among<'a>(
+        &self,
+        space: u16,
+        name: &SpaceName,
+        episodes: impl IntoIterator<Item = &'a str>,
+    ) -> io::Result<Vec<&'a str>> {
+        let lookups = lookups(name, Question::IsCited, episodes);
+        self.answered(space, name, &lookups, false)
+    }
+
+    /// Returns those `episodes` that the table of a tombstone space has as deleted.
+    pub fn deleted_among<'a>(
+        &self,
+        space: u16,
+        name: &SpaceName,
+        episodes: impl IntoIterator<Item = &'a str>,
+    ) -> io::Result<Vec<&'a str>> {
+        let lookups = lookups(name, Question::IsDeleted, episodes);
+        self.answered(space, name, &lookups, true)
+    }
+
+    fn answered<'a>(
+        &self,
+        space: u16,
+        name: &SpaceName,
+        lookups: &[(EpisodeDigest, &'a str)],
+        wanted: bool,
+    ) -> io::Result<Vec<&'a str>> {
+        let mut episodes = Vec::new();
+        for batch in lookups.chunks(LOOKUPS_PER_BATCH) {
+            episodes.extend(self.consistently(space, |rows| answered(rows, name, batch, wanted))?);
+        }
+        Ok(episodes)
     }
 
     /// Returns the number of distinct episodes in each group of patterns.
@@ -305,17 +342,26 @@ impl Reader {
         places: &Places,
     ) -> io::Result<BTreeMap<Digest, Content>> {
         let read_located = |(digest, place): (&Digest, &Place)| {
-            let at = place.record + u64::from(place.offset?);
-            let mut bytes = vec![0; place.size as usize + CONTENT_OVERHEAD];
-            let length = self.files.read(at, &mut bytes).ok()?;
-            let content = check_content(pattern, digest, read(&bytes[..length]).ok()?);
-            Some((*digest, content.ok()?))
+            Some((*digest, self.located(pattern, digest, *place)?))
         };
         match places.iter().map(read_located).collect() {
             Some(contents) => Ok(contents),
             // This also finds the cause of a failure.
             None => self.contents(pattern, places),
         }
+    }
+
+    /// Reads an embedding or a text at its offset. Returns `None` if that fails for any reason.
+    pub(super) fn located(
+        &self,
+        pattern: &PatternId,
+        digest: &Digest,
+        place: Place,
+    ) -> Option<Content> {
+        let at = place.record + u64::from(place.offset?);
+        let mut bytes = vec![0; place.size as usize + CONTENT_OVERHEAD];
+        let length = self.files.read(at, &mut bytes).ok()?;
+        check_content(pattern, digest, read(&bytes[..length]).ok()?).ok()
     }
 
     /// Completes a pattern with its contents. Fails like [`Reader::contents`], or if any is

@@ -4,13 +4,13 @@
 //! number. Neither is durable until the next commit.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::io::{self, ErrorKind::InvalidData, ErrorKind::NotFound};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use consilience_crdt::model::codec::{encode, read, with_encoding};
 use consilience_crdt::model::{
-    Actor, Content, Digest, Dot, EpisodeId, Event, Hash4, Key, Size, SpaceName, Versions,
+    Actor, Content, Digest, Dot, EpisodeId, Event, Hash4, Key, Size, SpaceName, Text, Versions,
 };
 use consilience_crdt::replica::{
     EventHashes, Excerpt, InPlace, IndexChange, Leaf, Loaded, Place, Places, Position, Record,
@@ -19,14 +19,18 @@ use consilience_crdt::replica::{
 use crdts::{CmRDT, CvRDT};
 use serde::de::DeserializeOwned;
 
-use super::blocks::{Row, corrections};
+use super::blocks::{
+    Detail, LOOKUPS_PER_BATCH, Question, Row, answered, corrections, find_cited, lookups,
+};
 use super::contents::content;
+use super::disk::unchecked::Added;
 use super::disk::{Disk, Space, replay_cost};
 use super::index::rows::{self, Kind, actor_of, damaged, digest_of, events_key};
 use super::log::ReadAhead;
 use super::lost::{encode_with_bound, read_bound};
 use super::reader::record;
 use super::sharing::lock;
+use crate::tombstone::EpisodeDigest;
 
 /// The replica of one space of a store.
 pub type SpaceReplica = Replica<SpaceStorage>;
@@ -108,6 +112,69 @@ impl SpaceStorage {
         })
     }
 
+    /// Returns those `episodes` that the table of this tombstone space has as deleted.
+    pub fn deleted_among<'a>(
+        &self,
+        episodes: impl IntoIterator<Item = &'a str>,
+    ) -> io::Result<BTreeSet<&'a str>> {
+        lock(&self.disk).with_pattern(self.number, &Key::default(), |rows, context, _| {
+            let mut deleted = BTreeSet::new();
+            let lookups = lookups(context.name, Question::IsDeleted, episodes);
+            for batch in lookups.chunks(LOOKUPS_PER_BATCH) {
+                deleted.extend(answered(rows.space, context.name, batch, true)?);
+            }
+            Ok(deleted)
+        })
+    }
+
+    /// Returns the large patterns that cite an episode with one of `digests`, with those episodes.
+    pub fn cited_by_digest(
+        &self,
+        digests: &BTreeSet<EpisodeDigest>,
+    ) -> io::Result<BTreeMap<Key, Vec<EpisodeId>>> {
+        lock(&self.disk).with_pattern(self.number, &Key::default(), |rows, context, _| {
+            if !context.has_table {
+                return Ok(BTreeMap::new());
+            }
+            find_cited(rows.space, context.name, digests)
+        })
+    }
+
+    /// Returns the keys of all patterns, as of the last commit. Needs no Merkle tree.
+    pub fn committed_keys(&self) -> io::Result<Vec<Key>> {
+        let mut keys = Vec::new();
+        lock(&self.disk).scan(&self.key(Kind::Pattern, &[]), &mut |key, _| {
+            keys.push(digest_of(key)?);
+            Ok(true)
+        })?;
+        Ok(keys)
+    }
+
+    /// Reads a pattern as of the last commit.
+    pub fn committed(&self, key: &Key, detail: Detail) -> io::Result<Option<Excerpt>> {
+        lock(&self.disk).read_index(|disk| disk.reader.pattern(self.number, key, detail))
+    }
+
+    /// Reads the texts of a pattern, apart from those that are damaged.
+    pub fn readable_texts(&self, excerpt: &Excerpt) -> io::Result<Vec<Text>> {
+        let mut texts = Vec::new();
+        let digests = excerpt.entries.descriptions().filter_map(|each| each.text);
+        for digest in BTreeSet::from_iter(digests) {
+            let Some(&place) = excerpt.contents.get(&digest) else {
+                continue;
+            };
+            let located = lock(&self.disk)
+                .reader
+                .located(&excerpt.pattern, &digest, place);
+            match located.map_or_else(|| self.content(place), |content| Ok(Some(content))) {
+                Ok(Some(Content::Text(text))) => texts.push(text),
+                Err(error) if !matches!(error.kind(), InvalidData | NotFound) => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(texts)
+    }
+
     fn key(&self, kind: Kind, rest: &[u8]) -> Vec<u8> {
         rows::key(kind, self.number, rest)
     }
@@ -132,9 +199,10 @@ impl SpaceStorage {
         let stage = |disk: &mut Disk, kind, rest: &[u8], row| disk.stage(self.key(kind, rest), row);
         match change {
             IndexChange::Pattern(key, stored) | IndexChange::SmallPattern(key, stored) => {
-                disk.with_pattern(self.number, &key, |rows, context, updates| {
+                let added = disk.with_pattern(self.number, &key, |rows, context, updates| {
                     rows.replace(stored.as_ref(), context, updates)
                 })?;
+                disk.note_change(self.number, key, Added::Only(added));
             }
             IndexChange::Event(dot, hash, position) => {
                 disk.change_events(self.number, &dot, |events| {
@@ -160,8 +228,10 @@ impl SpaceStorage {
             IndexChange::Lost(key, lost) => {
                 let row = lost.map(|lost| encode_with_bound(&lost, &lost));
                 stage(disk, Kind::Lost, &key.0, row);
+                disk.note_change(self.number, key, Added::Unknown);
             }
             IndexChange::Merge(merge) => {
+                disk.mark_unchecked_if_replayed(self.number);
                 self.space(disk, |space| space.is_merging = merge.is_some());
                 stage(disk, Kind::Merge, &[], merge.as_ref().map(encode));
             }
@@ -293,6 +363,7 @@ impl Storage for SpaceStorage {
         let disk = &mut *lock(&self.disk);
         self.space(disk, |space| space.is_damaged = true);
         disk.note_damage(at);
+        disk.mark_unchecked_if_replayed(self.number);
         disk.log.after_damage(at)
     }
 
@@ -440,9 +511,15 @@ impl Storage for SpaceStorage {
         event: &Event,
         contents: &Places,
     ) -> io::Result<InPlace> {
-        lock(&self.disk).with_pattern(self.number, key, |rows, context, updates| {
+        let mut disk = lock(&self.disk);
+        let outcome = disk.with_pattern(self.number, key, |rows, context, updates| {
             rows.apply_in_place(event, contents, context, updates)
-        })
+        })?;
+        if let InPlace::Applied(_) = outcome {
+            let added = event.writes.episodes.iter().cloned().collect();
+            disk.note_change(self.number, *key, Added::Only(added));
+        }
+        Ok(outcome)
     }
 
     fn apply(&mut self, changes: Vec<IndexChange>) -> io::Result<()> {
@@ -456,6 +533,7 @@ impl Storage for SpaceStorage {
 
     fn sync_index(&mut self) -> io::Result<()> {
         let mut disk = lock(&self.disk);
+        disk.mark_changes_unchecked();
         disk.commit()?;
         disk.reader.index.sync()
     }

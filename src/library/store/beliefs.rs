@@ -8,27 +8,11 @@ use consilience_crdt::model::{Pattern, PatternId, Snapshot};
 use super::inspector::Inspector;
 use super::snapshot::Episodes;
 use super::space::Space;
-use crate::beliefs::{BeliefCache, BeliefSummaries, Beliefs, Unread};
+use crate::beliefs::{BeliefCache, BeliefSummaries, Beliefs, Overlaps, Unread};
 use crate::deletion::Shows;
 use crate::process::Call;
 use crate::tombstone::{Overrides, Related, Threshold, TombstoneIndex, Tombstones};
 use crate::writer::{ErrorKind, Result};
-
-/// Counts of the ways in which the patterns of a space overlap. See [`Inspector::overlaps`].
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-#[non_exhaustive]
-pub struct Overlaps {
-    /// Beliefs that cite exactly the same episodes as another belief but differ in meaning. Both
-    /// are kept. [`Inspector::other_meanings`] lists them.
-    pub other_meaning: usize,
-    /// Patterns that share an episode with another member of the same belief, apart from
-    /// continuations.
-    pub same_meaning: usize,
-    /// Patterns for which several nodes have set a confidence. The values are combined.
-    pub same_pattern: usize,
-    /// Patterns that nodes describe differently: see [`Inspector::conflicts`].
-    pub descriptions: usize,
-}
 
 impl Space {
     /// Returns the current beliefs: groups of patterns whose embeddings have a cosine similarity of
@@ -74,7 +58,7 @@ impl Space {
     /// Whether the beliefs may include removed ones: the space was added again and its tombstones
     /// are not back, or this node has yet to apply its erasure. Ask before reading them.
     pub(crate) fn awaits_removals(&self) -> Result<bool> {
-        let is_erased = self.read_locally(Shows::ids, |local| {
+        let is_erased = self.read_locally(Shows::state, |local| {
             local.retractor.has_unapplied_erasure(&self.name)
         });
         Ok(is_erased.unwrap_or(Ok(false))? || self.call(Call::awaits_tombstones)?)
@@ -94,7 +78,6 @@ impl Space {
         episodes: Episodes,
         read: impl FnOnce(&Snapshot, &mut BeliefCache) -> T,
     ) -> Result<T> {
-        self.tombstone_space().apply_deletions();
         let space = self.passive();
         self.with_view(episodes, |view| {
             let mut made_whole = BTreeSet::new();
@@ -107,7 +90,6 @@ impl Space {
 
                 let cache =
                     cache.get_or_insert_with(|| BeliefCache::new(&view.patterns, threshold));
-                cache.filter.redacted.clone_from(&view.deleted);
                 let Err(Unread(mut unread)) = cache.update(&view.patterns, tombstones) else {
                     break;
                 };

@@ -139,7 +139,7 @@ impl Inspector<'_> {
     pub fn embeddings(&self, dimensions: usize) -> Result<EmbeddingMatrix> {
         let read = |local: &Local| local.writer.embeddings(&self.space.name, dimensions);
         if (1..=DIMENSIONS_MAX).contains(&dimensions)
-            && let Some(matrix) = self.space.read_locally(Shows::ids, read)
+            && let Some(matrix) = self.space.read_locally(Shows::state, read)
         {
             return matrix;
         }

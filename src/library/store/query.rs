@@ -281,7 +281,7 @@ impl QueryBuilder<'_> {
                 .search
                 .text_matches(&self.space.name, text, count, selection)
         };
-        if let Some(matches) = self.space.read_locally(Shows::ids, read) {
+        if let Some(matches) = self.space.read_locally(Shows::state, read) {
             return matches;
         }
 

@@ -16,7 +16,7 @@ use super::handle::cached::{Released, View};
 use super::space::Space;
 use crate::deletion::Shows;
 use crate::process::Call;
-use crate::tombstone::{Erased, NewDeletions, Sentinel, Tombstones, holds_digests};
+use crate::tombstone::{Salt, Sentinel, Tombstones, holds_digests};
 use crate::writer::{ErrorKind, Result, lock};
 
 /// Reading a pattern with this many episodes again is as fast as finding out what has changed.
@@ -167,20 +167,14 @@ impl Space {
 
 impl View {
     fn update(&mut self, space: &Space) -> Result<()> {
-        let local = space.store.local();
         let has_sentinels = space.name.is_hidden();
         let mut cursor = self
             .cursor
-            .filter(|_| !has_sentinels || self.is_local == local.is_some());
+            .filter(|_| !has_sentinels || self.is_local == space.store.local().is_some());
         let changed = space.changed_since(&mut cursor)?;
-        // Each of the following reads redacts at least these episodes.
-        let deleted = local
-            .as_ref()
-            .and_then(|local| local.retractor.deleted(&space.name));
         let Some(mut changed) = changed else {
             self.load(space)?;
             self.cursor = cursor;
-            self.deleted = deleted;
             return Ok(());
         };
 
@@ -189,23 +183,7 @@ impl View {
             (sentinels, changed) = changed.into_iter().partition(holds_digests);
             self.update_sentinels(space, sentinels)?;
         }
-        let mut edits = self.edits(space, &changed);
-        if let Some((local, new)) = local.zip(self.new_deletions(deleted.as_ref())) {
-            let new = local.retractor.identify(new, &space.name, self.cursor);
-            let mut affected = Vec::new();
-            if !local.retractor.has_retracted_all(&space.name) {
-                affected = self.sampled_with(&new, space)?;
-            }
-            for (id, old) in &*self.patterns {
-                let retracted = edits.get(id).map(|edit| &edit.removed);
-                affected.extend(new.affect(old, retracted).then(|| id.clone()));
-            }
-            for id in affected {
-                edits.remove(&id);
-                changed.insert(id);
-            }
-        }
-
+        let edits = self.edits(space, &changed);
         for id in changed {
             self.size = None;
             // This copies the map if a caller still holds an earlier snapshot.
@@ -243,42 +221,39 @@ impl View {
             }
         }
         self.cursor = cursor;
-        self.deleted = deleted;
         Ok(())
     }
 
     /// Reads all patterns.
     fn load(&mut self, space: &Space) -> Result<()> {
         let has_sentinels = space.name.is_hidden();
-        let read =
-            || space.read_locally(Shows::content, |local| local.writer.tombstones(&space.name));
-        let tombstones = has_sentinels.then(read).flatten().transpose()?;
-        let is_local = tombstones.is_some();
-        let mut patterns = tombstones.unwrap_or_default();
-        let mut next = (!is_local).then(Key::default);
-
+        self.cursor = None;
+        self.is_local = space.store.local().is_some();
         let mut entries = Vec::new();
-        let mut sentinels = Vec::new();
-        loop {
-            let Some(pattern) = patterns.pop() else {
-                (patterns, next) = match next {
-                    Some(from) if self.is_whole => space.page(from)?,
-                    Some(from) => space.call(|name| Call::sampled_page(name, from))?,
-                    None => break,
-                };
-                continue;
-            };
-            if has_sentinels && holds_digests(&pattern.id) {
-                let sentinel = (!is_local).then(|| Sentinel::read(&pattern));
-                sentinels.push((pattern.id, sentinel));
+        let mut sentinels = BTreeSet::new();
+        let mut next = Some(Key::default());
+        while let Some(from) = next {
+            let patterns;
+            (patterns, next) = if has_sentinels {
+                space.call(|name| Call::tombstones(name, from))?
+            } else if self.is_whole {
+                space.page(from)?
             } else {
-                entries.push((pattern.id.clone(), self.reduced(pattern)));
+                space.call(|name| Call::sampled_page(name, from))?
+            };
+            for pattern in patterns {
+                if has_sentinels && holds_digests(&pattern.id) {
+                    sentinels.insert(pattern.id);
+                } else {
+                    entries.push((pattern.id.clone(), self.reduced(pattern)));
+                }
             }
         }
+
+        self.sentinels.clear();
+        self.erased = Arc::default();
+        self.update_sentinels(space, sentinels)?;
         self.patterns = Arc::new(BTreeMap::from_iter(entries));
-        self.sentinels = sentinels.iter().map(|(id, _)| id.clone()).collect();
-        self.erased = Erased::default().updated(sentinels).into();
-        self.is_local = is_local;
         self.belief_cache = None;
         self.size = None;
         Ok(())
@@ -316,44 +291,23 @@ impl View {
         }
     }
 
-    /// Returns the sampled patterns that may cite one of the `new` deleted episodes.
-    fn sampled_with(&self, new: &NewDeletions, space: &Space) -> Result<Vec<PatternId>> {
-        let sampled = self.patterns.values().filter(|each| !each.is_whole());
-        let sampled: Vec<_> = sampled.map(|pattern| pattern.id.clone()).collect();
-        match (new.sought(), space.store.local()) {
-            (Some(sought), Some(local)) => {
-                let citing = local.writer.cited_by_each(&space.name, sampled, sought)?;
-                Ok(citing.into_keys().collect())
-            }
-            _ => Ok(sampled),
-        }
-    }
-
     fn update_sentinels(&mut self, space: &Space, changed: BTreeSet<PatternId>) -> Result<()> {
         self.sentinels.extend(changed.iter().cloned());
         if self.is_local || changed.is_empty() {
             return Ok(());
         }
+        let salt = Salt::of(&space.name);
         let mut sentinels = Vec::new();
-        for id in changed {
+        for id in changed.into_iter().filter(|id| !salt.has_sentinel(id)) {
             match space.get(&id) {
                 Err(error) if error.kind() == ErrorKind::Damaged => {}
                 pattern => sentinels.push((id, pattern?.as_ref().map(Sentinel::read))),
             }
         }
-        self.erased = self.erased.updated(sentinels).into();
+        if !sentinels.is_empty() {
+            self.erased = self.erased.updated(sentinels).into();
+        }
         Ok(())
-    }
-
-    /// Returns at least those `deleted` episodes for which the patterns have not been redacted, or
-    /// `None` if there are none.
-    fn new_deletions(&self, deleted: Option<&Arc<Erased>>) -> Option<Erased> {
-        let new = match (deleted?, &self.deleted) {
-            (new, Some(old)) if Arc::ptr_eq(new, old) => return None,
-            (new, Some(old)) => new.since(old),
-            (new, None) => Erased::clone(new),
-        };
-        (new.deleted_count() > 0).then_some(new)
     }
 
     /// Whether a reader or a tombstone needs all episodes of a pattern.
@@ -377,7 +331,7 @@ impl View {
             Some(old) => old.is_large() || old.episodes.len() > REREAD_EPISODES_MAX,
             None => false,
         });
-        let edits = space.read_locally(Shows::content, |local| {
+        let edits = space.read_locally(Shows::state, |local| {
             Ok(local.writer.edits(&space.name, large, self.cursor))
         });
         edits.and_then(Result::ok).unwrap_or_default()

@@ -303,11 +303,11 @@ impl Space {
         }
     }
 
-    /// Retracts the deleted episodes and applies an erasure, unless this handle is passive. After a
-    /// failure, reads are still redacted.
+    /// Removes the patterns that deletions have emptied and applies an erasure, unless this handle
+    /// is passive.
     pub(crate) fn apply_deletions(&self) {
         if self.read_mode == ReadMode::MayWrite {
-            self.read_locally(Shows::ids, |_| Ok(()));
+            self.read_locally(Shows::state, |_| Ok(()));
         }
     }
 
@@ -315,9 +315,14 @@ impl Space {
     pub(crate) fn try_apply_deletions(&self) -> bool {
         let has_failed = |local: &Local| Ok(local.retractor.has_failed(&self.name));
         matches!(
-            self.read_locally(Shows::ids, has_failed),
+            self.read_locally(Shows::state, has_failed),
             None | Some(Ok(false))
         )
+    }
+
+    /// Returns those `episodes` that were deleted and are not in the `erased` of this space.
+    pub(crate) fn deleted_among(&self, episodes: Vec<String>) -> Result<BTreeSet<String>> {
+        self.call(|space| Call::deleted_among(space, episodes))
     }
 
     /// Whether the space exists. Never waits for the writer thread.
@@ -366,7 +371,7 @@ impl Space {
         id: &PatternId,
         sought: BTreeSet<EpisodeId>,
     ) -> Result<Option<Pattern>> {
-        let excerpt = self.read_locally(Shows::content, |Local { writer, .. }| {
+        let excerpt = self.read_locally(Shows::state, |Local { writer, .. }| {
             let id = id.clone();
             writer.inspect(&self.name, move |replica| replica.excerpt(&id, &sought))
         });

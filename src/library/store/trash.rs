@@ -360,7 +360,7 @@ impl Trash<'_> {
             let (held_back, is_listed) = removals.entry(removal).or_insert((first, false));
             *is_listed |= is_reported;
             held_back.removed += record.removed.len();
-            if *is_listed && !index.erased().is_empty() {
+            if *is_listed && index.has_deletions() {
                 let deleted = index.deleted_evidence(tombstone);
                 held_back.deleted += deleted.new.len();
                 held_back.removed += deleted.old;

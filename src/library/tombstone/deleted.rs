@@ -2,7 +2,7 @@
 //!
 //! An erased episode only binds engines, and spares the other patterns that already show it. A
 //! deleted one is erased too, and is also retracted from every pattern and tombstone, whoever wrote
-//! it there and when. `deletion/retractor.rs` does that.
+//! it there and when. `writer/deletions.rs` does that.
 
 use std::collections::BTreeSet;
 
@@ -12,9 +12,10 @@ use consilience_crdt::model::{
 use itertools::Itertools;
 
 use super::content::UPDATE_SIZE;
-use super::erased::Erased;
+use super::erased::{Erased, markers_max};
+use super::marker::salt::Salt;
 use super::marker::{
-    ERASED_PREFIX, Marker, Unsalted, id_digest, is_marker, is_sentinel, placeholder, to_episodes,
+    ERASED_PREFIX, EpisodeDigest, Marker, Unsalted, id_digest, is_marker, placeholder, to_episodes,
 };
 
 /// The deletions and erasures of a whole space, as one small sentinel summarizes them.
@@ -32,9 +33,13 @@ impl ErasedHeader {
 
     /// Decodes the sentinel, which may not exist.
     pub fn read(sentinel: Option<&Pattern>) -> Self {
+        sentinel.map_or_default(|sentinel| Self::from_markers(&sentinel.episodes))
+    }
+
+    /// Decodes the episodes of the sentinel.
+    pub fn from_markers(markers: &BTreeSet<EpisodeId>) -> Self {
         let mut header = Self::default();
-        let episodes = sentinel.iter().flat_map(|sentinel| &sentinel.episodes);
-        for marker in episodes.filter_map(Marker::parse) {
+        for marker in markers.iter().filter_map(Marker::parse) {
             match marker {
                 Marker::HasDeletions => header.has_deletions = true,
                 Marker::SpaceErasedAt(time) => header.times.extend([time]),
@@ -123,77 +128,114 @@ impl Retraction {
     }
 }
 
-/// The deletions that a reader has yet to apply to its copy of a space.
-pub struct NewDeletions {
-    erased: Erased,
+/// The ways in which a pattern or a tombstone names episodes.
+pub struct Mentions {
+    episodes: Vec<EpisodeId>,
+    /// The texts that are quotes, each with its episode.
+    quotes: Vec<(String, Text)>,
     is_tombstone: bool,
-    /// The episodes and markers that the deletions affect, unless some are known only as digests.
-    sought: Option<BTreeSet<EpisodeId>>,
+    /// Whether the pattern is large, in which case some of its episodes may be left out.
+    pub are_of_large_pattern: bool,
 }
 
-impl NewDeletions {
-    /// `names` must be the ids of all the episodes that are deleted in `erased`.
-    pub fn new(erased: Erased, names: Option<BTreeSet<EpisodeId>>, is_tombstone: bool) -> Self {
-        let mut sought = names;
-        if let Some(sought) = sought.as_mut().filter(|_| is_tombstone) {
-            let reported = sought.iter().map(|id| Marker::Reported(id.as_str()));
-            let reported: Vec<_> = to_episodes(reported).collect();
-            sought.extend(reported);
-        }
+impl Mentions {
+    /// Takes some episodes and texts of a pattern, which must not be a sentinel.
+    pub fn new(episodes: Vec<EpisodeId>, texts: Vec<Text>, is_tombstone: bool) -> Self {
+        let quote = |text: Text| Some((Quote::parse(&text)?.episode, text));
         Self {
-            erased,
+            episodes,
+            quotes: texts.into_iter().filter_map(quote).collect(),
             is_tombstone,
-            sought,
+            are_of_large_pattern: false,
         }
     }
 
-    /// Returns the episodes and markers to look for, or `None` if each one has to be hashed.
-    pub fn sought(&self) -> Option<&BTreeSet<EpisodeId>> {
-        self.sought.as_ref()
+    /// Iterates over the episodes that are cited, quoted, or recorded as reported.
+    pub fn named(&self) -> impl Iterator<Item = &str> + Clone {
+        let episodes = self.episodes.iter();
+        let cited = episodes.filter_map(|episode| self.named_by(episode));
+        cited.chain(self.quoted())
     }
 
-    /// Whether a pattern has anything to [redact](Erased::redact), as far as it is in memory.
-    /// Ignores the episodes that are known to be `retracted` since the pattern was read.
-    pub fn affect(&self, pattern: &Pattern, retracted: Option<&BTreeSet<EpisodeId>>) -> bool {
-        if self.is_tombstone && is_sentinel(&pattern.id) {
-            return false;
-        }
-        if pattern
-            .texts()
-            .any(|text| self.erased.is_deleted_quote(text))
-        {
-            return true;
+    /// Iterates over the quoted episodes.
+    pub fn quoted(&self) -> impl Iterator<Item = &str> + Clone {
+        self.quotes.iter().map(|(episode, _)| episode.as_str())
+    }
+
+    /// Iterates over the markers that record a report, each with the reported episode.
+    pub fn reported(&self) -> impl Iterator<Item = (&EpisodeId, &str)> {
+        let markers = self.episodes.iter();
+        let markers = markers.filter(|episode| self.is_tombstone && is_marker(episode));
+        markers.filter_map(|marker| Some((marker, self.named_by(marker)?)))
+    }
+
+    /// Returns what must be removed from the pattern, if anything.
+    pub fn retraction(&self, is_deleted: impl Fn(&str) -> bool) -> Option<Retraction> {
+        let mut found = Retraction::default();
+        for episode in &self.episodes {
+            if !self.named_by(episode).is_some_and(&is_deleted) {
+                continue;
+            }
+            found.episodes.insert(episode.clone());
+            if self.is_tombstone && !is_marker(episode) {
+                let placeholder = placeholder(id_digest(episode));
+                let not_restored = Marker::Earlier(id_digest(&placeholder));
+                found.placeholders.extend(not_restored.to_episode());
+                found.placeholders.insert(placeholder);
+            }
         }
 
-        let remains = |id: &EpisodeId| retracted.is_none_or(|retracted| !retracted.contains(id));
-        match &self.sought {
-            Some(sought) => sought.intersection(&pattern.episodes).any(remains),
-            None => pattern
-                .episodes
-                .iter()
-                .any(|id| self.erased.is_deleted_in(id.as_str(), self.is_tombstone) && remains(id)),
+        let quotes = self.quotes.iter();
+        let quotes = quotes.filter(|(episode, _)| is_deleted(episode));
+        found.texts = quotes.map(|(_, text)| text.clone()).collect();
+        (!found.episodes.is_empty() || !found.texts.is_empty()).then_some(found)
+    }
+
+    fn named_by<'a>(&self, episode: &'a EpisodeId) -> Option<&'a str> {
+        match self.is_tombstone.then(|| Marker::parse(episode)).flatten() {
+            Some(Marker::Reported(reported)) => Some(reported),
+            Some(_) => None,
+            None => Some(episode.as_str()),
         }
     }
+}
+
+/// Returns the digest in a marker that records a deletion.
+pub fn deleted_digest(marker: &EpisodeId) -> Option<EpisodeDigest> {
+    match Marker::parse(marker)? {
+        Marker::Deletion(digest) => Some(digest),
+        _ => None,
+    }
+}
+
+/// Returns the updates that delete `episodes`. Their markers fill up the `sentinels`, which come
+/// with their sizes, and then new ones. So only the last sentinel changes, and a node that catches
+/// up fetches no other. `nonce` is a random number.
+pub fn deletion_updates<'a, 's>(
+    episodes: impl Iterator<Item = &'a str>,
+    salt: Salt,
+    sentinels: impl Iterator<Item = (&'s PatternId, &'s usize)>,
+    nonce: u64,
+) -> Result<Vec<Change>, Invalid> {
+    let flag = [Marker::HasDeletions.to_episode()?].into();
+    let mut updates = vec![Change::CiteMissing(PatternId::new(ErasedHeader::ID)?, flag)];
+
+    let mut markers = episodes.map(|episode| salt.marker(episode)).peekable();
+    let stored = sentinels.map(|(id, size)| (id.clone(), *size));
+    let new = (0..).map(|offset| (salt.sentinel(nonce.wrapping_add(offset)), 0));
+    for (id, size) in stored.chain(new) {
+        if markers.peek().is_none() {
+            break;
+        }
+        let fitting = markers.by_ref().take(markers_max().saturating_sub(size));
+        for chunk in &fitting.chunks(UPDATE_SIZE) {
+            updates.push(Change::CiteMissing(id.clone(), chunk.collect()));
+        }
+    }
+    Ok(updates)
 }
 
 impl Erased {
-    /// Returns the updates that delete `episodes`. `nonce` is a random number.
-    pub fn delete(
-        &self,
-        episodes: &BTreeSet<EpisodeId>,
-        nonce: u64,
-    ) -> Result<Vec<Change>, Invalid> {
-        let markers = episodes.iter().map(|id| Unsalted::Deleted(id.as_str()));
-        let markers: Vec<_> = markers.collect();
-        let mut updates = self.append(&markers, nonce)?;
-        let flag = Marker::HasDeletions.to_episode()?;
-        updates.push(Change::CiteMissing(
-            PatternId::new(ErasedHeader::ID)?,
-            [flag].into(),
-        ));
-        Ok(updates)
-    }
-
     /// Returns the updates that record that these patterns are about to lose deleted episodes.
     pub fn record_episode_deletions<'a>(
         &self,
@@ -247,86 +289,6 @@ impl Erased {
     pub fn is_emptied_by_deletions(&self, pattern: &Pattern) -> bool {
         pattern.episode_count() == 0
             && !pattern.sources.has_manual_writes
-            && (pattern.sources.is_redacted || self.had_episodes_deleted(&pattern.id))
-    }
-
-    /// Returns what must be removed from a pattern, if anything.
-    pub fn retraction<'a>(
-        &self,
-        id: &PatternId,
-        episodes: &BTreeSet<EpisodeId>,
-        texts: impl Iterator<Item = &'a Text>,
-        is_tombstone: bool,
-    ) -> Option<Retraction> {
-        if is_tombstone && is_sentinel(id) {
-            return None;
-        }
-
-        let mut found = Retraction {
-            episodes: self.deleted_among(episodes, is_tombstone),
-            ..Retraction::default()
-        };
-        for old in found
-            .episodes
-            .iter()
-            .filter(|id| is_tombstone && !is_marker(id))
-        {
-            let placeholder = placeholder(id_digest(old));
-            let not_restored = Marker::Earlier(id_digest(&placeholder));
-            found.placeholders.extend(not_restored.to_episode());
-            found.placeholders.insert(placeholder);
-        }
-        found.texts = texts
-            .filter(|text| self.is_deleted_quote(text))
-            .cloned()
-            .collect();
-        (!found.episodes.is_empty() || !found.texts.is_empty()).then_some(found)
-    }
-
-    /// Whether an episode of a pattern or of a tombstone is deleted, or names one that is.
-    fn is_deleted_in(&self, episode: &str, is_tombstone: bool) -> bool {
-        match Marker::parse_text(episode).filter(|_| is_tombstone) {
-            Some(Marker::Reported(reported)) => self.is_deleted(reported),
-            Some(_) => false,
-            None => self.is_deleted(episode),
-        }
-    }
-
-    /// Applies the [retraction](Self::retraction) to a pattern that was read. Returns whether it
-    /// quoted a deleted episode.
-    pub fn redact(&self, pattern: &mut Pattern, is_tombstone: bool) -> bool {
-        let found = self.retraction(
-            &pattern.id,
-            &pattern.episodes,
-            pattern.texts(),
-            is_tombstone,
-        );
-        let Some(found) = found else {
-            return false;
-        };
-
-        pattern.episodes.retain(|id| !found.episodes.contains(id));
-        pattern.episodes.extend(found.placeholders);
-        if let Some(manual) = &mut pattern.sources.manual_episodes {
-            manual.retain(|id| !found.episodes.contains(id));
-        }
-        pattern.retain_quotes(|episode| !self.is_deleted(episode));
-        pattern.sources.is_redacted = true;
-        !found.texts.is_empty()
-    }
-
-    /// Returns those `episodes` of a pattern or of a tombstone that have to be retracted.
-    pub fn deleted_among(
-        &self,
-        episodes: &BTreeSet<EpisodeId>,
-        is_tombstone: bool,
-    ) -> BTreeSet<EpisodeId> {
-        let is_deleted = |id: &&EpisodeId| self.is_deleted_in(id.as_str(), is_tombstone);
-        episodes.iter().filter(is_deleted).cloned().collect()
-    }
-
-    /// Whether `text` quotes a deleted episode.
-    pub fn is_deleted_quote(&self, text: &Text) -> bool {
-        Quote::parse(text).is_some_and(|quote| self.is_deleted(&quote.episode))
+            && self.had_episodes_deleted(&pattern.id)
     }
 }

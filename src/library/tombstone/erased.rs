@@ -4,6 +4,9 @@
 //! markers of sentinel patterns, whose random ids are the salts. Erasures share a sentinel until it
 //! is full. Sentinels with hints share a salt for those, so a lookup hashes once for each shared
 //! salt, and once for each sentinel without hints.
+//!
+//! A store leaves out the sentinels of deletions that have the salt of their own space, because its
+//! table of episodes finds those on disk: see `writer/deletions.rs`.
 
 mod table;
 
@@ -21,7 +24,7 @@ use super::marker::{
     ERASED_PREFIX, Marker, Unsalted, id_digest, is_marker, nonce_text, salted, to_episodes,
 };
 use super::record::Tombstone;
-use super::sentinel::{Digests, Sentinel};
+use super::sentinel::{Digests, Sentinel, padded};
 use super::unmatched::Unmatched;
 use crate::platform::environment::{self, Limit};
 
@@ -31,6 +34,11 @@ const MARKERS_MAX: usize = EPISODES_MAX / 4;
 /// The table of hints is built again when more sentinels than this have hints that it does not
 /// have. One of them is being filled, and changes with every deletion.
 const OUTSIDE_TABLE_MAX: usize = 2;
+
+/// Returns [`MARKERS_MAX`], unless a test has lowered it.
+pub(super) fn markers_max() -> usize {
+    environment::lowered(Limit::Sentinel).unwrap_or(MARKERS_MAX)
+}
 
 /// The erased episodes of a space.
 ///
@@ -131,7 +139,7 @@ impl Erased {
                 || self.exemptions == other.exemptions)
     }
 
-    /// Whether `episode` was deleted: see `deleted.rs`.
+    /// Whether one of these sentinels records `episode` as deleted: see `deleted.rs`.
     pub fn is_deleted(&self, episode: &str) -> bool {
         self.has_episode(episode, |sentinel, digest| {
             sentinel.deleted.contains(digest)
@@ -144,20 +152,6 @@ impl Erased {
             .values()
             .map(|sentinel| sentinel.deleted.len())
             .sum()
-    }
-
-    /// Iterates over the salted digests of all deleted episodes.
-    pub fn deleted_digests(&self) -> impl Iterator<Item = &Digest> {
-        self.sentinels
-            .values()
-            .flat_map(|sentinel| sentinel.deleted.iter())
-    }
-
-    /// Iterates over those of the [digests](Self::deleted_digests) that stand for `episode`.
-    pub fn digests_of_deleted(&self, episode: &str) -> impl Iterator<Item = Digest> {
-        let candidates = self.candidates(episode);
-        candidates
-            .filter_map(|(sentinel, digest)| sentinel.deleted.contains(&digest).then_some(digest))
     }
 
     /// Whether any episode is erased, and not deleted.
@@ -175,7 +169,8 @@ impl Erased {
         self.sentinels.get(id).map(Arc::as_ref)
     }
 
-    pub(super) fn had_episodes_deleted(&self, pattern: &PatternId) -> bool {
+    /// Whether a deleted episode was retracted from a pattern.
+    pub fn had_episodes_deleted(&self, pattern: &PatternId) -> bool {
         self.has_pattern(|sentinel| &sentinel.with_deleted_episodes, pattern)
     }
 
@@ -205,7 +200,16 @@ impl Erased {
         let hinted = hinted.filter_map(|id| self.sentinels.get_key_value(id));
         let others = self.outside_table.iter().map(|(id, each)| (id, each));
         let candidates = hinted.chain(others);
-        candidates.map(move |(salt, sentinel)| (&**sentinel, salted(salt, &episode)))
+        // The sentinels of deletions with one salt are adjacent.
+        let mut last = None;
+        candidates.map(move |(id, sentinel)| {
+            let digest = match (sentinel.salt, last) {
+                (None, _) => salted(id, &episode),
+                (Some(salt), Some((same, digest))) if salt == same => digest,
+                (Some(salt), _) => last.insert((salt, padded(&salt.digest(episode)))).1,
+            };
+            (&**sentinel, digest)
+        })
     }
 
     /// Whether `episode` was erased or deleted.
@@ -325,12 +329,13 @@ impl Erased {
         markers: &[Unsalted<'_>],
         mut nonce: u64,
     ) -> Result<Vec<Change>, Invalid> {
-        let markers_max = environment::lowered(Limit::Sentinel).unwrap_or(MARKERS_MAX);
+        let markers_max = markers_max();
         let salts = self.sentinels.values().flat_map(|each| each.hints.keys());
         let shared = environment::writes_hints().then(|| salts.copied().min().unwrap_or(nonce));
 
         let mut updates = Vec::new();
-        let mut sentinels = self.sentinels.iter().rev();
+        let sentinels = self.sentinels.iter().rev();
+        let mut sentinels = sentinels.filter(|(_, sentinel)| sentinel.salt.is_none());
         let mut markers = markers.iter().peekable();
         while markers.peek().is_some() {
             nonce = nonce.wrapping_add(1);
@@ -349,8 +354,8 @@ impl Erased {
 
             // The markers of one episode go into one event, so no node has only some of them.
             let mut event = BTreeSet::new();
-            while let Some(next) = markers.next_if(|next| size + next.size() <= markers_max) {
-                size += next.size();
+            while let Some(next) = markers.next_if(|_| size < markers_max) {
+                size += 1;
                 let salted = next.with_salt(&salt, shared);
                 if event.len() + salted.len() > UPDATE_SIZE {
                     updates.push(Change::CiteMissing(
@@ -446,15 +451,14 @@ mod tests {
             for _ in 0..20 {
                 let id = ids[random.usize(..EPISODES)].as_str();
                 erased.insert(id);
-                let marker = if random.bool() {
+                let mut markers = vec![Unsalted::Erased(id)];
+                if random.bool() {
                     deleted.insert(id);
-                    Unsalted::Deleted(id)
-                } else {
-                    Unsalted::Erased(id)
-                };
+                    markers.push(Unsalted::Id(Marker::Deleted, id));
+                }
                 // The writer is behind, and may have seen no sentinel at all.
                 let writer = &states[random.usize(..states.len()) * random.usize(..2)];
-                let updates = writer.append(&[marker], random.u64(..)).unwrap();
+                let updates = writer.append(&markers, random.u64(..)).unwrap();
                 sentinels.apply(updates, random.usize(..5) > 0);
 
                 let (old, new) = (&states[random.usize(..states.len())], &sentinels.decoded);
@@ -476,11 +480,11 @@ mod tests {
     #[test]
     fn later_sentinels_share_the_salt_of_hints_so_that_a_lookup_tests_few() {
         const SENTINELS: usize = 5;
-        let numbers = 0..SENTINELS * MARKERS_MAX / 2;
+        let numbers = 0..SENTINELS * MARKERS_MAX;
         let ids: Vec<_> = numbers.map(|number| format!("e{number}")).collect();
         let mut sentinels = Sentinels::default();
-        for (ids, nonce) in ids.chunks(MARKERS_MAX / 2).zip((0..).step_by(100)) {
-            let markers: Vec<_> = ids.iter().map(|id| Unsalted::Deleted(id)).collect();
+        for (ids, nonce) in ids.chunks(MARKERS_MAX).zip((0..).step_by(100)) {
+            let markers: Vec<_> = ids.iter().map(|id| Unsalted::Erased(id)).collect();
             sentinels.apply(sentinels.decoded.append(&markers, nonce).unwrap(), true);
         }
 

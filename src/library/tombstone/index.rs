@@ -15,6 +15,7 @@ use consilience_crdt::model::{
 use itertools::{EitherOrBoth, Itertools};
 
 use super::content::real_embedding;
+use super::deleted::ErasedHeader;
 use super::erased::Erased;
 use super::marker::{BY_MEANING, ERASED_PREFIX, Marker, id_digest};
 use super::record::Tombstone;
@@ -33,6 +34,19 @@ pub struct Tombstones {
     pub patterns: Snapshot,
     /// The content of the patterns that hold digests, read no earlier than `patterns`.
     pub erased: Arc<Erased>,
+}
+
+impl Tombstones {
+    /// Whether any episode of the space was deleted.
+    pub fn has_deletions(&self) -> bool {
+        let header = self.patterns.get(ERASED_PREFIX);
+        ErasedHeader::read(header.map(Arc::as_ref)).has_deletions
+    }
+
+    /// Whether the pattern with this id has an active tombstone, which is decoded for that.
+    pub fn is_removed(&self, id: &PatternId) -> bool {
+        matches!(self.patterns.get(id), Some(pattern) if Tombstone::read(pattern).is_active())
+    }
 }
 
 impl From<Snapshot> for Tombstones {
@@ -210,6 +224,19 @@ impl TombstoneIndex {
     /// Returns the erased episodes of the space.
     pub fn erased(&self) -> &Arc<Erased> {
         &self.erased
+    }
+
+    /// Whether any episode of the space was deleted.
+    pub fn has_deletions(&self) -> bool {
+        self.tombstones().has_deletions()
+    }
+
+    /// Returns what the index was built from. Its `erased` also has the unmatched episodes.
+    pub fn tombstones(&self) -> Tombstones {
+        Tombstones {
+            patterns: self.snapshot.clone().unwrap_or_default(),
+            erased: self.erased.clone(),
+        }
     }
 
     /// Returns the belief threshold of the space.

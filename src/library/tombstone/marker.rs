@@ -3,10 +3,13 @@
 //! All of this is replicated data, so no text may change. A node ignores and replicates the markers
 //! that it does not know.
 
+pub(super) mod salt;
+
 use std::fmt;
 
 use consilience_crdt::model::codec::{digest, with_encoding};
 use consilience_crdt::model::{Digest, EpisodeId, Invalid, PatternId, SpaceName};
+use data_encoding::BASE64;
 
 use super::hints::Hint;
 
@@ -33,6 +36,9 @@ pub const ANY_EVIDENCE: &str = "\u{1}";
 
 /// The start of a [`placeholder`]. It is no marker, so it counts as old evidence.
 const PLACEHOLDER_PREFIX: &str = "deleted-";
+
+/// The start of the digest of an episode, under the [salt](salt::Salt) of its space.
+pub type EpisodeDigest = [u8; 12];
 
 /// The name of the tombstone space for the space `name`.
 pub fn space_of(name: &SpaceName) -> SpaceName {
@@ -128,7 +134,10 @@ pub enum Marker<'a> {
     Shared(Digest, Digest),
     /// The salted digest of a generation of a pattern that was erased.
     Ended(Digest),
-    /// The salted digest of an episode that no pattern may cite. [`Marker::Erased`] accompanies it.
+    /// The digest of an episode that no pattern may cite: see `marker/salt.rs`.
+    Deletion(EpisodeDigest),
+    /// Like `Deletion`, but salted with the id of its sentinel. [`Marker::Erased`] accompanies it.
+    /// Nodes only read this marker.
     Deleted(Digest),
     /// Where to find an erased or deleted episode: see `hints.rs`.
     Hint(Hint),
@@ -186,8 +195,6 @@ pub enum Marker<'a> {
 pub enum Unsalted<'a> {
     /// [`Marker::Erased`] for this episode, and its hint.
     Erased(&'a str),
-    /// Like `Erased`, with [`Marker::Deleted`].
-    Deleted(&'a str),
     /// A kind of marker, and the id whose salted digest it holds.
     Id(fn(Digest) -> Marker<'static>, &'a str),
     /// [`Marker::Shared`], with the name of the generation.
@@ -197,19 +204,13 @@ pub enum Unsalted<'a> {
 }
 
 impl Unsalted<'_> {
-    /// How many markers count toward a full sentinel. Hints do not.
-    pub fn size(&self) -> usize {
-        1 + usize::from(matches!(self, Self::Deleted(_)))
-    }
-
     /// Returns the markers for the sentinel with the id `salt`, and a hint if there is a `shared`
     /// salt for it.
     pub fn with_salt(&self, salt: &PatternId, shared: Option<u64>) -> Vec<Marker<'static>> {
         match self {
-            Self::Erased(episode) | Self::Deleted(episode) => {
+            Self::Erased(episode) => {
                 let digest = salted(salt, episode);
                 let mut markers = vec![Marker::Erased(digest)];
-                markers.extend(matches!(self, Self::Deleted(_)).then_some(Marker::Deleted(digest)));
                 markers
                     .extend(shared.map(|shared| Marker::Hint(Hint::new(shared, episode, &digest))));
                 markers
@@ -250,6 +251,10 @@ impl<'a> Marker<'a> {
     }
 
     fn parse_known(text: &'a str) -> Option<Self> {
+        if let Some(encoded) = text.strip_prefix('!') {
+            let digest = BASE64.decode(encoded.as_bytes()).ok()?;
+            return digest.try_into().ok().map(Self::Deletion);
+        }
         let Some((kind, value)) = text.split_once('-') else {
             return match text {
                 "removed" => Some(Self::Removed),
@@ -352,6 +357,7 @@ impl fmt::Display for Marker<'_> {
             Self::Narrowed(pattern) => write!(f, "narrowed-{pattern}"),
             Self::Shared(generation, episode) => write!(f, "shared-{generation}-{episode}"),
             Self::Ended(generation) => write!(f, "ended-{generation}"),
+            Self::Deletion(episode) => write!(f, "!{}", BASE64.encode_display(episode)),
             Self::Deleted(episode) => write!(f, "deleted-{episode}"),
             Self::Hint(hint) => write!(f, "hint-{hint}"),
             Self::EpisodesDeleted(pattern) => write!(f, "thinned-{pattern}"),
@@ -445,6 +451,7 @@ mod tests {
             (Marker::Narrowed(id), "narrowed-ID"),
             (Marker::Shared(id, id), "shared-ID-ID"),
             (Marker::Ended(id), "ended-ID"),
+            (Marker::Deletion([0xfb; 12]), "!+/v7+/v7+/v7+/v7"),
             (Marker::Deleted(id), "deleted-ID"),
             (
                 Marker::Hint(hint),

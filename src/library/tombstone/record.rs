@@ -131,6 +131,7 @@ impl Tombstone {
                 | Marker::Narrowed(_)
                 | Marker::Shared(..)
                 | Marker::Ended(_)
+                | Marker::Deletion(_)
                 | Marker::Deleted(_)
                 | Marker::Hint(_)
                 | Marker::EpisodesDeleted(_)

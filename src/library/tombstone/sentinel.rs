@@ -6,7 +6,8 @@ use consilience_crdt::model::{Digest, Edit, EpisodeId, Pattern, PatternId};
 use itertools::{EitherOrBoth, Itertools};
 
 use super::hints::{Hint, prefix};
-use super::marker::{ERASED_PREFIX, Marker};
+use super::marker::salt::Salt;
+use super::marker::{ERASED_PREFIX, EpisodeDigest, Marker};
 
 /// Whether a pattern of a tombstone space is a sentinel of erased episodes, other than the header.
 /// Its markers are many, so they are kept in memory only as a [`Sentinel`].
@@ -53,9 +54,18 @@ impl Digests {
     }
 }
 
-/// The markers of one sentinel. Its id is the salt of their digests.
+/// Extends the digest in a [`Marker::Deletion`] to the length of the others.
+pub(super) fn padded(digest: &EpisodeDigest) -> Digest {
+    Digest(std::array::from_fn(|index| {
+        digest.get(index).copied().unwrap_or(0)
+    }))
+}
+
+/// The markers of one sentinel.
 #[derive(Default)]
 pub struct Sentinel {
+    /// The salt of a sentinel of deletions. Any other sentinel has its id as the salt.
+    pub(super) salt: Option<Salt>,
     /// The episodes that are erased, and not deleted.
     pub(super) erased: Digests,
     pub(super) deleted: Digests,
@@ -76,7 +86,15 @@ pub struct Sentinel {
 impl Sentinel {
     /// Decodes a pattern that [holds digests](holds_digests).
     pub fn read(pattern: &Pattern) -> Self {
-        Self::from_markers(&pattern.episodes)
+        Self::decode(&pattern.id, &pattern.episodes)
+    }
+
+    /// Like [`Sentinel::read`], given the id and the episodes of the pattern.
+    pub fn decode(id: &PatternId, markers: &BTreeSet<EpisodeId>) -> Self {
+        Self {
+            salt: Salt::of_sentinel(id),
+            ..Self::from_markers(markers)
+        }
     }
 
     /// Returns the sentinel after an edit, or `None` if its pattern has to be read again.
@@ -99,6 +117,7 @@ impl Sentinel {
         }
         let deleted = self.deleted.union(&added.deleted);
         Some(Self {
+            salt: self.salt,
             erased: self.erased.union(&added.erased).without(&deleted),
             deleted,
             with_deleted_episodes: self
@@ -125,6 +144,7 @@ impl Sentinel {
             match Marker::parse(episode) {
                 Some(Marker::Erased(digest)) => erased.push(digest),
                 Some(Marker::Deleted(digest)) => deleted.push(digest),
+                Some(Marker::Deletion(digest)) => deleted.push(padded(&digest)),
                 Some(Marker::EpisodesDeleted(digest)) => with_deleted_episodes.push(digest),
                 Some(Marker::EmbeddingErased(digest)) => with_erased_embedding.push(digest),
                 Some(Marker::Hint(Hint { salt, hash, target })) => {
@@ -151,6 +171,7 @@ impl Sentinel {
             + exemptions.len();
         let deleted = Digests::from_iter(deleted);
         Self {
+            salt: None,
             erased: Digests::from_iter(erased).without(&deleted),
             deleted,
             with_deleted_episodes: Digests::from_iter(with_deleted_episodes),
@@ -169,6 +190,7 @@ impl Sentinel {
     /// Returns a sentinel with only the episodes that an `earlier` state of it did not have.
     pub(super) fn episodes_since(&self, earlier: &Self) -> Self {
         Self {
+            salt: self.salt,
             erased: self.erased.without(&earlier.erased),
             deleted: self.deleted.without(&earlier.deleted),
             ..Self::default()

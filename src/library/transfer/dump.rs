@@ -22,8 +22,6 @@ use crate::writer::{DumpStart, Error, ErrorKind, Result};
 
 /// The approximate number of event hashes to read per call.
 const HASH_BATCH_SIZE: usize = 8192;
-/// How often a read is tried. Only a write at the same instant makes another attempt worthwhile.
-const READ_TRIES: usize = 8;
 /// The most calls for the patterns that have changed. Each returns up to 128 MiB of them.
 const ROUNDS_MAX: usize = 64;
 
@@ -113,7 +111,7 @@ impl Dumper<'_> {
         let mut cursor = Some(Key::default());
         while let Some(from) = cursor {
             let states;
-            (states, cursor) = self.read(|| self.space.call(|space| Call::states(space, from)))?;
+            (states, cursor) = self.space.call(|space| Call::states(space, from))?;
             for state in &states {
                 let key = self.remember(state);
                 self.ids.push((key, state.pattern.clone()));
@@ -130,7 +128,7 @@ impl Dumper<'_> {
         let mut pending = BTreeMap::new();
         for _ in 0..ROUNDS_MAX {
             let request = |space| Call::dump_changes(space, start, self.digests.clone());
-            let changes = self.read(|| self.space.call(request))?;
+            let changes = self.space.call(request)?;
             for state in changes.states {
                 pending.insert(self.remember(&state), state);
             }
@@ -161,20 +159,6 @@ impl Dumper<'_> {
         let key = key(self.space.name(), &state.pattern);
         Arc::make_mut(&mut self.digests).insert(key, entries_digest(&state.entries));
         key
-    }
-
-    /// Repeats a read that has met a deleted episode. The next read retracts it first, once the
-    /// merge that may have brought it is finished.
-    fn read<T>(&self, read: impl Fn() -> Result<T>) -> Result<T> {
-        for _ in 1..READ_TRIES {
-            match read() {
-                Err(error) if error.kind() == ErrorKind::Busy && !error.is_about_a_drop() => {
-                    self.space.call(Call::start_dump)?;
-                }
-                result => return result,
-            }
-        }
-        read()
     }
 
     /// Pairs each dot with the hash of its event.

@@ -41,8 +41,9 @@ pub struct Restorable<'a> {
     spool: &'a Arc<Spool>,
     /// The dumped patterns and what their tombstones hide, unless they cannot hide anything.
     beliefs: Option<(Snapshot, BeliefCache)>,
-    /// The deleted episodes of the destination.
+    /// The sentinels of the destination.
     erased: Arc<Erased>,
+    has_deletions: bool,
     series_ends: OnceLock<SeriesEnds>,
 }
 
@@ -63,13 +64,15 @@ impl<'a> Restorable<'a> {
             beliefs = Some((patterns, cache));
         }
 
+        let destination = space.tombstone_index()?;
         Ok(Self {
             space,
             dump,
             tombstones,
             spool,
             beliefs,
-            erased: space.tombstone_index()?.erased().clone(),
+            erased: destination.erased().clone(),
+            has_deletions: destination.has_deletions(),
             series_ends: OnceLock::new(),
         })
     }
@@ -87,23 +90,45 @@ impl<'a> Restorable<'a> {
             }
         }
 
-        self.erased.redact(&mut pattern, false);
-        if self.erased.is_emptied_by_deletions(&pattern) && !self.is_continued(&pattern.id)? {
+        let is_thinned = self.drop_deleted(&mut pattern)?;
+        let is_derived = pattern.episodes.is_empty() && !pattern.sources.has_manual_writes;
+        if is_derived
+            && (is_thinned || self.erased.had_episodes_deleted(&pattern.id))
+            && !self.is_continued(&pattern.id)?
+        {
             return Ok(None);
         }
         Ok(Some(pattern))
     }
 
+    /// Removes the deleted episodes and their quotes from a pattern, so that they are not written to
+    /// the log again. Returns whether it had any.
+    fn drop_deleted(&self, pattern: &mut Pattern) -> Result<bool> {
+        if !self.has_deletions {
+            return Ok(false);
+        }
+        let named = &pattern.episodes | &pattern.quoted_episodes();
+        let named = named.iter().map(ToString::to_string);
+        let (mut deleted, others): (BTreeSet<_>, BTreeSet<_>) =
+            named.partition(|episode| self.erased.is_deleted(episode));
+        deleted.append(&mut self.space.deleted_among(Vec::from_iter(others))?);
+
+        pattern.episodes.retain(|id| !deleted.contains(id.as_str()));
+        if let Some(manual) = &mut pattern.sources.manual_episodes {
+            manual.retain(|id| !deleted.contains(id.as_str()));
+        }
+        pattern.retain_quotes(|episode| !deleted.contains(episode));
+        Ok(!deleted.is_empty())
+    }
+
     /// Whether a continuation has episodes left. Only the first part has the description.
     fn is_continued(&self, id: &PatternId) -> Result<bool> {
         let has_episodes = |id: &PatternId| -> Result<bool> {
-            let Some(part) = self.dump.pattern(id, self.spool)? else {
+            let Some(mut part) = self.dump.pattern(id, self.spool)? else {
                 return Ok(false);
             };
-            Ok(part
-                .episodes
-                .iter()
-                .any(|id| !self.erased.is_deleted(id.as_str())))
+            self.drop_deleted(&mut part)?;
+            Ok(!part.episodes.is_empty())
         };
         let ends = self.series_ends()?;
         Ok(!ends

@@ -12,6 +12,8 @@
 //! the drop yield a reset. Pulls, loads and dumps that were in progress fail, because a catch-up
 //! would otherwise adopt a version vector without its patterns.
 
+mod awaited;
+
 use std::collections::BTreeSet;
 
 use consilience_crdt::model::SpaceName;
@@ -257,6 +259,7 @@ impl WriterThread {
             };
             for name in &names {
                 writer.replicas.remove(name);
+                writer.deletions.forget(name);
             }
             Ok(lock(&writer.disk).drop_space(space, dropped)?)
         })?;

@@ -91,7 +91,11 @@ impl Writer {
         let mut writer = WriterThread::open(files, index, identity, since)?;
         let is_readable = {
             let disk = lock(&writer.disk);
-            !disk.is_merging() && (disk.is_fast_path() || disk.is_index_complete().unwrap_or(false))
+            let is_complete = || {
+                disk.is_index_complete().unwrap_or(false)
+                    && disk.unchecked_spaces().next().is_none()
+            };
+            !disk.is_merging() && (disk.is_fast_path() || is_complete())
         };
         if !is_readable {
             writer.open_trees()?;

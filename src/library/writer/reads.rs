@@ -4,6 +4,7 @@
 //! retried if compaction moves that data concurrently, or after the writer thread has rebuilt a
 //! damaged or failed index. No read fails because a write has failed.
 
+mod contents;
 pub(super) mod dumps;
 pub(super) mod episodes;
 
@@ -14,11 +15,10 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use consilience_crdt::model::codec::key;
-use consilience_crdt::model::{
-    Digest, Dot, EpisodeForm, Hash4, Key, Pattern, PatternId, SpaceName,
-};
+use consilience_crdt::model::{Digest, Dot, Hash4, Key, Pattern, PatternId, SpaceName};
 use consilience_crdt::replica::{self, Excerpt, State, Storage};
 
+use self::contents::{read_pattern, read_sampled};
 use super::error::{Error, ErrorKind, Result, closed};
 use super::handle::Writer;
 use super::shared::View;
@@ -39,7 +39,7 @@ const READ_TRIES: usize = 5;
 /// A page of values in key order, and the key at which the next page starts.
 pub type Page<T> = (Vec<T>, Option<Key>);
 
-/// Whether a read may finish pending work, such as the retraction of deleted episodes.
+/// Whether a read may finish pending work, such as the removal of emptied patterns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadMode {
     MayWrite,
@@ -287,30 +287,34 @@ impl Writer {
     pub fn page_with(&self, space: &SpaceName, from: Key, detail: Detail) -> Result<Page<Pattern>> {
         let number = self.existing(space)?.number;
         let read = |reader: &Reader, excerpt| match detail {
-            Detail::Sample => episodes::read_sampled(reader, number, space, excerpt),
+            Detail::Sample => read_sampled(reader, number, space, excerpt),
             _ => read_pattern(reader, excerpt),
         };
         let (patterns, next_key) = self.read_page(space, from, detail, estimated_size, read)?;
         Ok((patterns.into_iter().flatten().collect(), next_key))
     }
 
-    /// Reads all patterns of a tombstone space, without the many markers of those that hold
-    /// digests.
-    pub fn tombstones(&self, space: &SpaceName) -> Result<Vec<Pattern>> {
+    /// Like [`Writer::page`] for a tombstone space, but may leave out the many markers of the
+    /// patterns that hold digests.
+    pub fn tombstones(&self, space: &SpaceName, from: Key) -> Result<Page<Pattern>> {
+        let (page, next) = self.page_with(space, from, Detail::FewEpisodes)?;
         let mut tombstones = Vec::new();
-        let mut next = Some(Key::default());
-        while let Some(from) = next {
-            let page;
-            (page, next) = self.page_with(space, from, Detail::FewEpisodes)?;
-            for pattern in page {
-                if pattern.is_whole() || holds_digests(&pattern.id) {
-                    tombstones.push(pattern);
-                } else {
-                    tombstones.extend(self.get_readable(space, &pattern.id)?);
-                }
+        for pattern in page {
+            if pattern.is_whole() || holds_digests(&pattern.id) {
+                tombstones.push(pattern);
+            } else {
+                tombstones.extend(self.get_readable(space, &pattern.id)?);
             }
         }
-        Ok(tombstones)
+        Ok((tombstones, next))
+    }
+
+    /// Whether a pattern exists, is readable and has no episodes. Reads only its row.
+    pub fn is_without_episodes(&self, space: &SpaceName, id: &PatternId) -> Result<bool> {
+        default_if_damaged(self.read_one(space, id, |reader, number, key| {
+            let head = reader.pattern(number, key, Detail::Head)?;
+            Ok(matches!(head, Some(head) if head.episode_count() == 0))
+        }))
     }
 
     pub fn ids(&self, space: &SpaceName, from: Key) -> Result<Page<PatternId>> {
@@ -423,17 +427,6 @@ pub(super) fn estimated_size(excerpt: &Excerpt) -> usize {
             .values()
             .map(|place| place.size as usize)
             .sum::<usize>()
-}
-
-fn read_pattern(reader: &Reader, excerpt: Excerpt) -> io::Result<Pattern> {
-    let mut contents = reader.contents(&excerpt.pattern, &excerpt.contents)?;
-    let mut pattern = Pattern::read(excerpt.pattern, excerpt.entries, |digest| {
-        io::Result::Ok(contents.remove(digest))
-    })?;
-    if excerpt.omitted.is_some() {
-        pattern.sources.form = EpisodeForm::Omitted;
-    }
-    Ok(pattern)
 }
 
 /// Runs `read`, retrying if the log is truncated concurrently.

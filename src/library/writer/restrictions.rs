@@ -94,7 +94,7 @@ pub fn unless_dropped<T>(result: Result<T>) -> Result<Option<T>> {
     }
 }
 
-/// The space of `awaited.rs`. The tombstone space of a local space is hidden.
+/// The space of `drops/awaited.rs`. The tombstone space of a local space is hidden.
 pub fn awaited_space() -> Result<SpaceName> {
     Ok(space_of(&SpaceName::new(".feed/awaited")?))
 }

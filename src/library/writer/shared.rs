@@ -4,7 +4,7 @@ mod watchers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Condvar, Mutex, RwLock};
+use std::sync::{Arc, Condvar, Mutex, RwLock, Weak};
 
 pub use self::watchers::Watchers;
 use consilience_crdt::model::{Actor, Digest, Event, Key, ReplicaId, SpaceName, Versions};
@@ -16,6 +16,7 @@ use super::restrictions::Restrictions;
 use super::system::random;
 use super::thread::latencies::Latencies;
 use crate::storage::{Reader, lock};
+use crate::tombstone::Erased;
 
 /// The identity of a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,8 +60,12 @@ pub struct View {
     pub patterns: usize,
     /// Whether the space is known to have no events, or to be a blank tombstone space.
     pub is_unused: bool,
+    /// Whether the space has deleted episodes whose retraction could not be written.
+    pub is_unchecked: bool,
     /// The patterns that cannot be read.
     pub lost: Arc<BTreeSet<Key>>,
+    /// Whether the index has steps of a merge that `end` does not cover.
+    pub is_merging: bool,
     /// The position up to which watchers may read the log.
     pub end: Position,
     /// The end of the log after the last local write during a merge. Until `end` reaches it, the
@@ -70,7 +75,7 @@ pub struct View {
     pub unchanged_since: Position,
     /// Earlier positions belong to a dropped replica of the space.
     pub valid_from: Position,
-    /// Only for a tombstone space, and only while any may be awaited: see `awaited.rs`.
+    /// Only for a tombstone space, and only while any may be awaited: see `drops/awaited.rs`.
     pub applied: Option<Arc<AppliedEvents>>,
 }
 
@@ -93,6 +98,8 @@ pub struct Shared {
     pub journal: Mutex<Journal>,
     /// The spaces whose views have lost patterns.
     pub spaces_with_losses: Mutex<BTreeSet<SpaceName>>,
+    /// By tombstone space, the sentinels that a reader has decoded, and up to which position.
+    pub erased: Mutex<BTreeMap<SpaceName, (Position, Weak<Erased>)>>,
     /// The last confirmed reading of the clock, or 0: see `clock.rs`.
     pub confirmed_time: AtomicU64,
     /// The number of commits: 0 while the replicas are being opened, and `None` once the thread has

@@ -26,6 +26,7 @@ use itertools::Itertools;
 
 use self::index_source::{IndexSource, fall_back_to_memory};
 use super::compaction::state::Compaction;
+use super::deletions::state::Deletions;
 use super::error::{Error, ErrorKind, Result, closed};
 use super::restrictions::awaited_space;
 use super::shared::{AppliedEvents, Commit, Shared, View};
@@ -66,6 +67,7 @@ pub struct WriterThread {
     pub pending_commits: Vec<Commit>,
     pub shared: Arc<Shared>,
     pub compaction: Compaction,
+    pub deletions: Deletions,
     /// How often the index has been rebuilt from the log since the store was opened.
     pub rebuilds: usize,
     /// The error from the last recovery, if it failed.
@@ -169,12 +171,14 @@ impl WriterThread {
     /// Makes all changes durable, and then visible to readers. After an error, call
     /// [`WriterThread::recover`].
     pub fn commit(&mut self) -> Result<()> {
+        let retracted = self.retract_deleted();
+
         // Jobs that only read end in a commit too, and would flood the debug log.
         let bytes = lock(&self.disk).log().unsynced();
         let span = (bytes > 0)
             .then(|| tracing::debug_span!("commit", spaces = %self.changed_spaces()).entered());
 
-        let result = self.commit_log();
+        let result = retracted.and_then(|()| self.commit_log());
         if span.is_some() {
             tracing::debug!(ok = result.is_ok(), bytes, "commit ended");
         }
@@ -311,6 +315,26 @@ impl WriterThread {
     }
 
     pub fn open_replicas(&mut self) -> Result<()> {
+        self.replay_log()?;
+        if let Err(error) = self.retract_from_unchecked() {
+            if lock(&self.disk).must_rebuild() {
+                return Err(error);
+            }
+            tracing::warn!(%error, "cannot retract deleted episodes; their spaces cannot be read");
+            self.replicas.clear();
+            self.pending_commits.clear();
+            lock(&self.disk).undo()?;
+            self.replay_log()?;
+        }
+
+        self.publish();
+        self.publish_all_drops();
+        Ok(())
+    }
+
+    /// Opens the replicas, which apply the records that the index is missing.
+    fn replay_log(&mut self) -> Result<()> {
+        self.deletions = Deletions::default();
         let names: Vec<_> = lock(&self.disk)
             .spaces()
             .map(|(number, name)| (number, name.clone()))
@@ -336,8 +360,6 @@ impl WriterThread {
         {
             self.compaction.forget_cursor();
         }
-        self.publish();
-        self.publish_all_drops();
         Ok(())
     }
 
@@ -347,6 +369,7 @@ impl WriterThread {
         let mut replica = Replica::open(name.as_str(), self.author, storage, random)?;
         replica.set_cut(self.compaction.cut());
         self.replicas.insert(name.clone(), replica);
+        self.deletions.add_space(name);
         Ok(())
     }
 
@@ -363,6 +386,7 @@ impl WriterThread {
                 end,
                 unchanged_since: end,
                 valid_from: disk.valid_from(number),
+                is_unchecked: disk.is_unchecked(number),
                 ..View::default()
             };
 
@@ -429,6 +453,7 @@ impl WriterThread {
             let valid_from = replica.storage().valid_from();
             let is_unused =
                 replica.versions().is_empty() || name.is_of_removed() && is_blank(replica);
+            let is_unchecked = lock(&self.disk).is_unchecked(number);
             let applied = self.applied_if_awaited(&name, replica);
             let mut spaces = lock(&self.shared.spaces);
             let is_new = !spaces.contains_key(&name);
@@ -449,6 +474,8 @@ impl WriterThread {
                 root,
                 patterns,
                 is_unused,
+                is_unchecked,
+                is_merging: replica.is_merging(),
                 lost,
                 end,
                 written_until: written_until.unwrap_or(view.written_until),

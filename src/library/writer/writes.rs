@@ -23,7 +23,7 @@ use super::thread::job::{GROUP_COMMIT, JobKind, OWN_COMMIT};
 use super::thread::{NOTHING_WRITTEN, WriterThread};
 use crate::platform::environment;
 use crate::storage::{SpaceReplica, lock};
-use crate::tombstone::{self, Retraction};
+use crate::tombstone;
 
 /// Maximum number of queued non-blocking writes.
 const MAX_QUEUED_WRITES: usize = 4096;
@@ -315,24 +315,6 @@ impl Writer {
         })
     }
 
-    /// Removes deleted episodes and their quotes from patterns, in one commit. The tombstones of
-    /// those patterns are left unchanged.
-    pub fn retract(&self, space: SpaceName, all: Vec<(PatternId, Retraction)>) -> Result<()> {
-        self.wait(OWN_COMMIT, move |writer| {
-            let retract = |replica: &mut SpaceReplica, (id, found): (PatternId, Retraction)| {
-                let entries = replica.entries_with(&id, &found.sought())?;
-                let mut events = Vec::new();
-                for plan in found.plans(&id, &entries) {
-                    events.extend(replica.write_plan(&id, plan, false)?);
-                }
-                Ok::<_, replica::Error>(events)
-            };
-            writer
-                .write_each(&space, all.into_iter(), retract)
-                .map(drop)
-        })
-    }
-
     /// Removes what engines have written to a pattern, unless it has episodes again.
     pub fn undo_if_without_episodes(&self, space: SpaceName, id: PatternId) -> Result<()> {
         self.wait(OWN_COMMIT, move |writer| {
@@ -555,7 +537,7 @@ impl WriterThread {
 
     /// Calls `write` for each item of `changes`, and returns how many produced events. If one
     /// fails, the batch is rolled back.
-    fn write_each<T, E: Into<Error>>(
+    pub(super) fn write_each<T, E: Into<Error>>(
         &mut self,
         space: &SpaceName,
         changes: impl ExactSizeIterator<Item = T>,

@@ -1,4 +1,5 @@
-//! The earlier version honors the episodes that this one has deleted.
+//! The earlier version replicates the deletions of this one without knowing them, so this one
+//! retracts for both.
 //!
 //! Only the library deletes episodes, so the earlier command cannot play the other role.
 
@@ -7,7 +8,7 @@ use std::ops::Range;
 use consilience::{Observation, Store};
 
 use super::{Node, assert_in_sync, connect, one_of_each};
-use crate::json;
+use crate::{json, until};
 
 fn ids(episodes: Range<usize>) -> impl Iterator<Item = String> {
     episodes.map(|number| format!("e{number:04}"))
@@ -31,7 +32,7 @@ fn listed(node: &Node) -> Vec<String> {
 
 #[test]
 #[ignore = "needs an earlier version"]
-fn neither_version_cites_a_deleted_episode_again() {
+fn this_version_retracts_the_deleted_episodes_that_either_version_cites_again() {
     let folder = tempfile::tempdir().unwrap();
     let [current, earlier] = &one_of_each(folder.path());
     earlier.ok("cite habit kept a0 a1 a2 a3");
@@ -48,8 +49,11 @@ fn neither_version_cites_a_deleted_episode_again() {
 
         for node in [current, earlier] {
             node.ok(&format!("cite habit a0 a{round} b0-0 b{round}-9999"));
-            let pattern = json(&node.ok("--json get habit"));
-            assert_eq!(pattern["episodes"], serde_json::json!(left));
+            let episodes = |node: &Node| json(&node.ok("--json get habit"))["episodes"].clone();
+            until("the retraction arrives", || {
+                assert_eq!(episodes(current), serde_json::json!(left));
+                episodes(earlier) == serde_json::json!(left)
+            });
         }
     }
     assert_in_sync(current, earlier);

@@ -114,7 +114,7 @@ fn a_stalled_disk_fails_the_health_check_of_an_idle_host() {
 }
 
 #[test]
-fn a_cached_view_hides_a_deletion_that_is_retracted_only_later() {
+fn a_cached_view_hides_an_emptied_pattern_that_is_removed_only_later() {
     let machine = Machine::enter();
     let [here, peer] = [(); 2].map(|()| Store::in_memory().unwrap());
     let space = here.space("s").unwrap();
@@ -162,32 +162,36 @@ fn a_cached_view_hides_a_deletion_that_is_retracted_only_later() {
 }
 
 #[test]
-fn a_compaction_removes_a_deleted_episode_whose_retraction_has_failed() {
+fn a_deletion_and_its_retraction_are_stored_together_or_not_at_all() {
     let machine = Machine::enter();
-    for fails_in_a_read in [false, true] {
-        let folder = tempfile::tempdir().unwrap();
-        let [here, peer] = [Store::open(&folder), Store::in_memory()].map(Result::unwrap);
-        let space = here.space("s").unwrap();
-        let _tenant = tenant(&space);
-        space.cite("p", ["kept", "secret"]).unwrap();
-        peer.maintenance()
-            .retract_episodes("s", ["secret"])
-            .unwrap();
-        sync(&here, &peer);
-        // This write makes the synced events durable.
-        here.space("other").unwrap().cite("p", ["e"]).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let [here, peer] = [Store::open(&folder), Store::in_memory()].map(Result::unwrap);
+    let space = here.space("s").unwrap();
+    space.trash().create().unwrap();
+    space.cite("p", ["kept", "secret"]).unwrap();
+    peer.maintenance()
+        .retract_episodes("s", ["secret"])
+        .unwrap();
+    let tombstones = |store: &Store| store.space("s")?.replication().tombstones();
+    let [ours, theirs] = [&here, &peer].map(|store| tombstones(store).unwrap().unwrap());
+    let versions = ours.replication().versions().unwrap();
+    let deletion = theirs.replication().events_since(&versions).unwrap();
+    let stored = || {
+        let (name, id) = ("s".try_into().unwrap(), "p".try_into().unwrap());
+        let pattern = here.writer().unwrap().get(&name, &id).unwrap();
+        (pattern.unwrap().episodes.len(), ours.is_empty().unwrap())
+    };
 
-        machine.is_full_once.store(true, SeqCst);
-        if fails_in_a_read {
-            assert_eq!(space.get("p").unwrap().unwrap().episodes.len(), 1);
-            assert!(!machine.is_full_once.load(SeqCst));
-        }
-        here.maintenance().compact().unwrap();
-        for file in log_files(folder.path()) {
-            let bytes = std::fs::read(file).unwrap();
-            let has_secret = String::from_utf8_lossy(&bytes).contains("secret");
-            assert!(!has_secret, "fails in a read: {fails_in_a_read}");
-        }
+    machine.is_full_once.store(true, SeqCst);
+    ours.replication().apply(&deletion).unwrap_err();
+    assert_eq!(stored(), (2, true));
+    ours.replication().apply(&deletion).unwrap();
+    assert_eq!(stored(), (1, false));
+
+    here.maintenance().compact().unwrap();
+    for file in log_files(folder.path()) {
+        let bytes = std::fs::read(file).unwrap();
+        assert!(!String::from_utf8_lossy(&bytes).contains("secret"));
     }
 }
 

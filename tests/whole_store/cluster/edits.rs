@@ -438,6 +438,10 @@ impl Cluster {
         }
 
         ids.extend(episodes.iter().copied().map(id_of));
+        if self.step.is_multiple_of(4) && !self.nodes[node].dropped.contains(&tenant) {
+            let space = self.nodes[node].space(tenant)?;
+            crate::support::delete_with_own_salt(&space, self.step / 16, &ids[..1])?;
+        }
         let spreads = self.nodes[node]
             .host()
             .tenant(TENANTS[tenant])?

@@ -71,8 +71,17 @@ impl Cluster {
         let [folder, key] = ["folder", "key"].map(|name| self.root.path().join(name));
         let outcome = Exchanger::new(self.nodes[node].store(), &folder, Some(&key), None)?.run()?;
         if outcome.problems.is_empty() && self.is_sound(node) {
-            self.receive(node, &self.in_folder.clone());
-            self.in_folder.extend(&self.promises[node]);
+            // A folder follows the list of spaces that a placed node has saved.
+            let exchanged = |promises: &Promises| {
+                if self.nodes[node].is_placed {
+                    self.oracle.replicated(promises, 0)
+                } else {
+                    promises.clone()
+                }
+            };
+            let [received, sent] = [&self.in_folder, &self.promises[node]].map(exchanged);
+            self.receive(node, &received);
+            self.in_folder.extend(sent);
         }
         Ok(())
     }

@@ -37,11 +37,9 @@ impl Pattern {
     }
 
     /// Reduces a large pattern to a [sample](EpisodeForm::Sampled). A pattern stays whole if it has
-    /// no embedding, because tombstones are then matched by the episodes, or if it was redacted,
-    /// because the store then counts other episodes.
+    /// no embedding, because tombstones are then matched by the episodes.
     pub fn sample(&mut self) {
-        let may_be_sampled = self.embedding.is_some() && !self.sources.is_redacted;
-        if may_be_sampled && self.is_whole() && self.is_large() {
+        if self.embedding.is_some() && self.is_whole() && self.is_large() {
             self.sources.form = EpisodeForm::Sampled(self.episodes.len());
             self.trim_sample();
             if let Some(manual) = &mut self.sources.manual_episodes {
@@ -76,7 +74,7 @@ impl Pattern {
 
     /// Returns the episodes that the texts quote, whether or not the pattern cites them.
     pub fn quoted_episodes(&self) -> BTreeSet<EpisodeId> {
-        let quotes = self.texts().filter_map(|text| Quote::parse(text));
+        let quotes = self.texts().filter_map(Quote::parse);
         quotes
             .flat_map(|quote| EpisodeId::new(&quote.episode))
             .collect()

@@ -1,19 +1,17 @@
-//! A copy in memory of the deletions and erasures that one tombstone space records. Loading them
-//! writes nothing.
+//! A copy in memory of the sentinels of one tombstone space, apart from the deletions that its table
+//! has. Loading them writes nothing.
 
 use std::sync::{Arc, Mutex};
 
 use consilience_crdt::model::{PatternId, SpaceName};
 use consilience_crdt::replica::Position;
 
-use super::names::Names;
-use crate::tombstone::{Erased, ErasedHeader, NewDeletions, Sentinel, holds_digests};
+use crate::tombstone::{Erased, ErasedHeader, Salt, Sentinel, holds_digests};
 use crate::writer::{Cursor, Result, Writer, lock};
 
 pub struct Sentinels {
     /// The tombstone space, which may not exist.
     pub space: SpaceName,
-    pub names: Arc<Names>,
     loaded: Mutex<Loaded>,
 }
 
@@ -30,16 +28,15 @@ struct Loaded {
 }
 
 impl Sentinels {
-    pub fn new(space: SpaceName, names: Arc<Names>) -> Self {
+    pub fn new(space: SpaceName) -> Self {
         Self {
             space,
-            names,
             loaded: Mutex::default(),
         }
     }
 
-    /// Returns the current header, and brings [`Self::deleted`] up to date.
-    pub fn load(&self, writer: &Writer) -> Result<ErasedHeader> {
+    /// Returns the current header.
+    pub fn header(&self, writer: &Writer) -> Result<ErasedHeader> {
         let mut loaded = lock(&self.loaded);
         let Some(view) = writer.space(&self.space) else {
             return Ok(ErasedHeader::default());
@@ -50,39 +47,12 @@ impl Sentinels {
         if loaded.read_at != ends {
             let header = writer.get_readable(&self.space, &PatternId::new(ErasedHeader::ID)?)?;
             loaded.header = ErasedHeader::read(header.as_ref());
-            if loaded.header.has_deletions {
-                loaded.read_changes(writer, &self.space)?;
-            }
             loaded.read_at = ends;
         }
         Ok(loaded.header.clone())
     }
 
-    /// Returns the episodes that were loaded last, or `None` if none of them is deleted.
-    pub fn deleted(&self) -> Option<Arc<Erased>> {
-        let loaded = lock(&self.loaded);
-        loaded.header.has_deletions.then(|| loaded.erased.clone())
-    }
-
-    /// Prepares the deletions in `new` for a reader of `space` who is at the cursor `since`.
-    pub fn identify(
-        &self,
-        new: Erased,
-        space: &SpaceName,
-        since: Option<Cursor>,
-        writer: &Writer,
-    ) -> NewDeletions {
-        let mut names = self.names.of(&new);
-        if names.is_none() {
-            self.names
-                .learn(&new, &writer.removed_episodes(space, since));
-            names = self.names.of(&new);
-            self.names.trim();
-        }
-        NewDeletions::new(new, names, *space == self.space)
-    }
-
-    /// Loads the erased and deleted episodes. Returns the same `Arc` until a sentinel changes.
+    /// Loads the sentinels. Returns the same `Arc` until a sentinel changes.
     pub fn erased(&self, writer: &Writer) -> Result<Arc<Erased>> {
         let mut loaded = lock(&self.loaded);
         loaded.reset_unless_of(writer.existing(&self.space)?.number);
@@ -102,7 +72,8 @@ impl Loaded {
     fn read_changes(&mut self, writer: &Writer, space: &SpaceName) -> Result<()> {
         let mut cursor = self.cursor;
         let mut ids = writer.changed_ids(space, &mut cursor)?;
-        ids.retain(holds_digests);
+        let salt = Salt::of(space);
+        ids.retain(|id| holds_digests(id) && !salt.has_sentinel(id));
         let edits = writer.edits(space, &ids, self.cursor);
         let mut sentinels = Vec::new();
         for id in ids {
@@ -116,6 +87,9 @@ impl Loaded {
         }
         if !sentinels.is_empty() {
             self.erased = self.erased.updated(sentinels).into();
+        }
+        if let Some(cursor) = cursor.filter(|_| !self.erased.is_empty()) {
+            writer.share_erased(space, cursor, &self.erased);
         }
         self.cursor = cursor;
         Ok(())

@@ -30,7 +30,7 @@ pub fn corrections(rows: Rows<'_>, name: &SpaceName) -> io::Result<Batch> {
     rows.scan(&prefix, &[], &mut |key, row| {
         let pattern = rows.pattern(rows::digest_of(key)?);
         let owner = owner_of(&pattern.key);
-        let mut list = |id: &_, block| records.push(Record::new(&table.digest(id), &owner, block));
+        let mut list = |id: &_, block| records.push(Record::new(&table.digest(id), owner, block));
         match Row::decode(row)? {
             Row::Small(small) => {
                 for episode in listed_episodes(Some(&small)) {

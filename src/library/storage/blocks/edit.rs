@@ -38,7 +38,7 @@ pub struct Editor<'a> {
 }
 
 impl<'a> Editor<'a> {
-    pub fn new(rows: PatternRows<'a>, name: &'a SpaceName, head: Head) -> io::Result<Self> {
+    pub fn new(rows: PatternRows<'a>, name: &SpaceName, head: Head) -> io::Result<Self> {
         let [flags, open] = head.open_blocks()?;
         Ok(Self {
             rows,
@@ -61,7 +61,7 @@ impl<'a> Editor<'a> {
     pub fn pairs_of(&mut self, episode: &EpisodeId) -> io::Result<Vec<(u32, Pair)>> {
         let digest = self.table.digest(episode);
         let mut pairs = Vec::new();
-        for number in self.table.blocks(&digest, &self.owner)? {
+        for number in self.table.blocks(&digest, self.owner)? {
             let found = self.block(number)?.iter().filter(|(id, _)| id == episode);
             pairs.extend(found.map(|pair| (number, pair.clone())));
         }
@@ -158,7 +158,7 @@ impl<'a> Editor<'a> {
     }
 
     fn record(&self, episode: &EpisodeId, block: u32) -> Record {
-        Record::new(&self.table.digest(episode), &self.owner, block)
+        Record::new(&self.table.digest(episode), self.owner, block)
     }
 
     fn seal(&mut self) -> io::Result<()> {

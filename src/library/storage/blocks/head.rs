@@ -19,7 +19,7 @@ use serde_bytes::ByteBuf;
 use super::block::{EncodedBlocks, IN_ROW, Pair, checksum, decode_block, encode_block};
 use super::sample::Bounds;
 use crate::storage::index::rows::damaged;
-use crate::tombstone::is_flag;
+use crate::tombstone::{Salt, is_flag};
 
 /// The first byte of an array of three values.
 const SMALL_PATTERN: u8 = 0x93;
@@ -105,8 +105,9 @@ impl Row {
 /// Whether the table lists the episodes of a small pattern.
 pub fn is_listed(small: &Stored) -> bool {
     let entries = &small.entries;
-    entries.iter().any(|(dot, _)| dot.actor.is_engine())
-        && entries.descriptions().any(|each| each.embedding.is_some())
+    let is_of_engine = entries.iter().any(|(dot, _)| dot.actor.is_engine());
+    is_of_engine && entries.descriptions().any(|each| each.embedding.is_some())
+        || Salt::of_sentinel(&small.pattern).is_some()
 }
 
 /// The episodes that the table lists for a small pattern.

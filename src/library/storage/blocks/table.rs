@@ -4,7 +4,7 @@
 //!
 //! | bytes | content |
 //! |---|---|
-//! | 12 | the digest of an episode, salted with the name of the space |
+//! | 12 | the digest of an episode, with the salt of the space |
 //! | 8 | the **owner**: the start of the key of a pattern that cites the episode |
 //! | 4 | the number of a block of that pattern with a pair of the episode, or `IN_ROW` |
 //!
@@ -17,30 +17,31 @@ use std::io;
 use std::ops::Bound;
 
 use consilience_crdt::model::{EpisodeId, Key, SpaceName};
+use consilience_crdt::replica::Rule;
 use itertools::Itertools;
 
 use super::counts::{Changes, OWNERS_MAX, Owner};
 use super::rows::Rows;
 use crate::storage::index::Update;
 use crate::storage::index::rows::{EpisodeRows, damaged};
-use crate::tombstone::salted;
+use crate::tombstone::{EpisodeDigest, Salt};
 
-const DIGEST_LENGTH: usize = 12;
+const DIGEST_LENGTH: usize = size_of::<EpisodeDigest>();
 const OWNER_LENGTH: usize = size_of::<Owner>();
 const RECORD_LENGTH: usize = DIGEST_LENGTH + OWNER_LENGTH + size_of::<u32>();
+/// A seek costs about as much as passing this many rows in a scan.
+const ROWS_PER_SEEK: u64 = 4;
 /// The end of the last row, which follows every record.
 const LAST_END: &[u8] = &[0xff; RECORD_LENGTH + 1];
-
-pub type EpisodeDigest = [u8; DIGEST_LENGTH];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Record([u8; RECORD_LENGTH]);
 
 impl Record {
-    pub fn new(digest: &EpisodeDigest, owner: &Owner, block: u32) -> Self {
+    pub fn new(digest: &EpisodeDigest, owner: Owner, block: u32) -> Self {
         let mut bytes = [0; RECORD_LENGTH];
         bytes[..DIGEST_LENGTH].copy_from_slice(digest);
-        bytes[DIGEST_LENGTH..][..OWNER_LENGTH].copy_from_slice(owner);
+        bytes[DIGEST_LENGTH..][..OWNER_LENGTH].copy_from_slice(&owner);
         bytes[DIGEST_LENGTH + OWNER_LENGTH..].copy_from_slice(&block.to_be_bytes());
         Self(bytes)
     }
@@ -132,7 +133,7 @@ impl Range {
 /// Reads and changes the table of a space. Each row is read at most once.
 pub struct Table<'a> {
     rows: Rows<'a>,
-    salt: &'a SpaceName,
+    salt: Salt,
     records_max: usize,
     /// The rows that have been read, by their end.
     ranges: BTreeMap<Vec<u8>, Range>,
@@ -140,10 +141,10 @@ pub struct Table<'a> {
 }
 
 impl<'a> Table<'a> {
-    pub fn new(rows: Rows<'a>, name: &'a SpaceName) -> Self {
+    pub fn new(rows: Rows<'a>, name: &SpaceName) -> Self {
         Self {
             rows,
-            salt: name,
+            salt: Salt::of(name),
             records_max: rows.limits().block_max,
             ranges: BTreeMap::new(),
             counts: Changes::default(),
@@ -151,11 +152,42 @@ impl<'a> Table<'a> {
     }
 
     pub fn digest(&self, episode: &EpisodeId) -> EpisodeDigest {
-        part(&salted(self.salt, episode).0, 0)
+        self.salt.digest(episode.as_str())
+    }
+
+    /// Returns a table that has read the rows of these sorted `digests`. Where they are dense, one
+    /// scan reads many.
+    pub fn with_rows_of<'d>(
+        rows: Rows<'a>,
+        name: &SpaceName,
+        digests: impl IntoIterator<Item = &'d EpisodeDigest>,
+    ) -> io::Result<Self> {
+        let mut table = Self::new(rows, name);
+        let prefix = rows.key(EpisodeRows::Table, &[]);
+        let mut digests = digests.into_iter().peekable();
+        while let Some(&first) = digests.peek() {
+            let from = [&prefix, &first[..], &[0]].concat();
+            let mut reach = 0;
+            rows.scan(&prefix, &from, &mut |key, row| {
+                let end = &key[prefix.len()..];
+                if digests.peeking_take_while(|each| each[..] < *end).count() > 0 {
+                    let range = Range::decode(row)?;
+                    let width = position(end).saturating_sub(position(&range.start));
+                    reach = position(end).saturating_add(width.saturating_mul(ROWS_PER_SEEK));
+                    table.ranges.insert(end.to_vec(), range);
+                }
+                Ok(matches!(digests.peek(), Some(next) if position(&next[..]) <= reach))
+            })?;
+            // No row follows. A lookup finds out whether that is damage.
+            if digests.peek() == Some(&first) {
+                break;
+            }
+        }
+        Ok(table)
     }
 
     /// Returns the blocks of a pattern that have an episode.
-    pub fn blocks(&mut self, digest: &EpisodeDigest, owner: &Owner) -> io::Result<Vec<u32>> {
+    pub fn blocks(&mut self, digest: &EpisodeDigest, owner: Owner) -> io::Result<Vec<u32>> {
         let first = Record::new(digest, owner, 0);
         let mut blocks = Vec::new();
         self.visit(&first.0[..DIGEST_LENGTH + OWNER_LENGTH], |record| {
@@ -163,6 +195,26 @@ impl<'a> Table<'a> {
             true
         })?;
         Ok(blocks)
+    }
+
+    /// Returns the patterns that cite an episode, with each of their blocks that has it.
+    pub fn citations(&mut self, digest: &EpisodeDigest) -> io::Result<Vec<(Owner, u32)>> {
+        let mut citations = Vec::new();
+        self.visit(digest, |record| {
+            citations.push((record.owner(), record.block()));
+            true
+        })?;
+        Ok(citations)
+    }
+
+    /// Returns whether any pattern cites an episode.
+    pub fn is_cited(&mut self, digest: &EpisodeDigest) -> io::Result<bool> {
+        let mut is_cited = false;
+        self.visit(digest, |_| {
+            is_cited = true;
+            false
+        })?;
+        Ok(is_cited)
     }
 
     /// Returns whether any of the sorted `owners` cites an episode.
@@ -201,7 +253,7 @@ impl<'a> Table<'a> {
         }
 
         // Most episodes have one owner, and are in no shared count.
-        if !before.is_empty() {
+        if !before.is_empty() && Rule::SharedCounts.holds() {
             let after = self.owners(&record.digest())?;
             self.counts.add(&before, -1);
             self.counts.add(&after, 1);
@@ -286,6 +338,13 @@ impl<'a> Table<'a> {
         }
         self.counts.finish(self.rows, updates)
     }
+}
+
+/// Maps the start of a record to a number, in the same order.
+fn position(bytes: &[u8]) -> u64 {
+    u64::from_be_bytes(std::array::from_fn(|index| {
+        bytes.get(index).copied().unwrap_or(0)
+    }))
 }
 
 fn missing_row() -> io::Error {

@@ -32,13 +32,13 @@ pub struct Context<'a> {
 }
 
 impl PatternRows<'_> {
-    /// Replaces the whole pattern, or removes it.
+    /// Replaces the whole pattern, or removes it. Returns the episodes that its blocks have gained.
     pub fn replace(
         &self,
         new: Option<&Stored>,
         context: Context<'_>,
         updates: &mut Vec<Update>,
-    ) -> io::Result<()> {
+    ) -> io::Result<Vec<EpisodeId>> {
         let (old_head, old_small) = match context.has_table.then(|| self.row()) {
             Some(Ok(Some(Row::Head(head)))) => (Some(head), None),
             Some(Ok(Some(Row::Small(small)))) => (None, Some(small)),
@@ -52,6 +52,7 @@ impl PatternRows<'_> {
 
         let head = old_head.or_else(|| Some(Head::empty(&large?.pattern)));
         let mut row = small.map(Row::encode_small);
+        let mut gained = Vec::new();
         if let Some(head) = head {
             let [removed, added] = self.changed_pairs(&head, large)?;
             let mut editor = Editor::new(*self, context.name, head)?;
@@ -60,6 +61,7 @@ impl PatternRows<'_> {
             }
             self.relist(editor.table(), &listed)?;
             for pair in added {
+                gained.push(pair.0.clone());
                 editor.add(pair)?;
             }
 
@@ -77,7 +79,7 @@ impl PatternRows<'_> {
         }
 
         updates.push(self.row_update(row));
-        Ok(())
+        Ok(gained)
     }
 
     /// Replaces the records of the `old` episodes of a small pattern with those of the `new`.
@@ -88,10 +90,10 @@ impl PatternRows<'_> {
     ) -> io::Result<()> {
         let owner = owner_of(&self.key);
         for episode in old.difference(new) {
-            table.remove(Record::new(&table.digest(episode), &owner, IN_ROW))?;
+            table.remove(Record::new(&table.digest(episode), owner, IN_ROW))?;
         }
         for episode in new.difference(old) {
-            table.insert(Record::new(&table.digest(episode), &owner, IN_ROW))?;
+            table.insert(Record::new(&table.digest(episode), owner, IN_ROW))?;
         }
         Ok(())
     }

@@ -73,6 +73,8 @@ pub const SLED_SNAPSHOT: &[u8] = &[0, 1];
 pub const DROPS: &[u8] = &[0, 2];
 /// The drops whose records have left the log: see `storage/drops.rs`.
 pub const COMPACTED_DROPS: &[u8] = &[0, 3];
+/// The spaces that may have deleted episodes: see `storage/disk/unchecked.rs`.
+pub const UNCHECKED: &[u8] = &[0, 4];
 
 /// The first bytes of the keys of all [`EpisodeRows`]. No space has this number, and it puts those
 /// rows after the loss records of lost patterns and before the heads: see `blocks/recovery.rs`.

@@ -53,6 +53,11 @@ pub trait Files: Send + Sync {
         Vec::new()
     }
 
+    /// Whether the log was opened in an earlier format, whose versions may have written to it.
+    fn has_earlier_format(&self) -> bool {
+        false
+    }
+
     /// Like [`Files::list`], but notices the files that other programs have deleted or truncated.
     fn list_again(&self) -> io::Result<BTreeMap<Position, u64>> {
         self.list()
@@ -215,7 +220,8 @@ impl LogDirectory {
         })
     }
 
-    /// Runs `prepare` before each write of records. If it fails, nothing is written.
+    /// Declares that the log has an earlier format, which `prepare` upgrades before each write of
+    /// records. If it fails, nothing is written.
     #[must_use]
     pub fn before_writes(
         mut self,
@@ -335,6 +341,10 @@ impl Files for LogDirectory {
             || self.segments.file_path(start).is_err()
             || self.sync_inherited_writes().is_err();
         self.strays.add(self.segments.forget(start), must_stay);
+    }
+
+    fn has_earlier_format(&self) -> bool {
+        self.before_write.is_some()
     }
 
     fn stray_files(&self) -> Vec<PathBuf> {

@@ -5,8 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use consilience_crdt::model::{PatternId, Snapshot, SpaceName};
 
-use crate::beliefs::BeliefCache;
-use crate::store::Overlaps;
+use crate::beliefs::{BeliefCache, Overlaps};
 use crate::tombstone::Erased;
 use crate::writer::Cursor;
 
@@ -21,8 +20,6 @@ pub struct View {
     pub patterns: Snapshot,
     /// Whether an application has asked for whole patterns. Otherwise, large ones may be sampled.
     pub is_whole: bool,
-    /// The deleted episodes for which `patterns` has been redacted.
-    pub deleted: Option<Arc<Erased>>,
     /// The sentinels of erased episodes, which `patterns` leaves out.
     pub sentinels: BTreeSet<PatternId>,
     /// Their content, if another process has the store open. Otherwise the retractor has it.

@@ -7,7 +7,7 @@ use consilience_crdt::model::{Content, Digest, Embedding, EpisodeId, Pattern, Pa
 
 use crate::beliefs::{BeliefSummaries, BeliefSummary, Member, cited};
 use crate::search::{SearchHit, TextMatch};
-use crate::store::Space;
+use crate::store::space::Space;
 use crate::writer::Result;
 
 /// Whether a belief may be a result.

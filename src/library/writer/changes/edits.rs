@@ -1,19 +1,15 @@
 //! Finds out how patterns have changed, so that a reader who knows the earlier state of a large
 //! pattern need not read it again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
-use std::ops::ControlFlow;
 
 use consilience_crdt::model::codec::{key, read};
-use consilience_crdt::model::{Edit, EpisodeId, Event, PatternId, SpaceName};
+use consilience_crdt::model::{Edit, Event, PatternId, SpaceName};
 
 use super::Cursor;
 use crate::writer::handle::Writer;
 use crate::writer::shared::View;
-
-/// The most events in which [`Writer::removed_episodes`] looks. They take a few milliseconds.
-const SEARCHED_EVENTS_MAX: usize = 4096;
 
 impl Writer {
     /// Returns the edits after `since` of those `patterns` that are stored in blocks, and have
@@ -29,30 +25,6 @@ impl Writer {
         };
         let edits = self.read_edits(space, &view, &Vec::from_iter(patterns), since);
         edits.unwrap_or_default()
-    }
-
-    /// Returns some or all of the episodes that events after `since` have removed by name.
-    pub fn removed_episodes(
-        &self,
-        space: &SpaceName,
-        since: Option<Cursor>,
-    ) -> BTreeSet<EpisodeId> {
-        let mut removed = BTreeSet::new();
-        let mut events = 0;
-        let visit = |_: &PatternId, encoded: &[u8]| {
-            removed.extend(decode(encoded)?.removed_episodes().cloned());
-            events += 1;
-            Ok(if events < SEARCHED_EVENTS_MAX {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            })
-        };
-        if let Some((view, since)) = self.view_with(space, since) {
-            // An error only makes the result incomplete.
-            let _ = self.visit_events(&view, since, visit);
-        }
-        removed
     }
 
     /// Returns the view of a space, if `cursor` is a position in it.
@@ -86,7 +58,7 @@ impl Writer {
                 if let Some(edit) = edits.get_mut(id) {
                     edit.add(decode(encoded)?);
                 }
-                Ok(ControlFlow::Continue(()))
+                Ok(())
             })?;
         }
         Ok(edits)
@@ -97,7 +69,7 @@ impl Writer {
         &self,
         view: &View,
         since: Cursor,
-        mut visit: impl FnMut(&PatternId, &[u8]) -> io::Result<ControlFlow<()>>,
+        mut visit: impl FnMut(&PatternId, &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
         let reader = self.reader();
         let mut position = since.position;
@@ -110,10 +82,8 @@ impl Writer {
             };
             position = next;
 
-            if let Some(event) = raw.event()?
-                && visit(&event.pattern, event.bytes)?.is_break()
-            {
-                break;
+            if let Some(event) = raw.event()? {
+                visit(&event.pattern, event.bytes)?;
             }
         }
         Ok(())

@@ -31,10 +31,10 @@ const RENEWED_PERCENT: u64 = 250;
 const SLACK_BYTES: u64 = 8 * 1024 * 1024;
 /// The bytes that sled may take in addition to its rows, in segments that it has begun.
 const BASE_BYTES: u64 = 2 * 1024 * 1024;
-/// The most bytes of large patterns that closing copies, which takes about half a second.
-const COPIED_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// The most bytes of large patterns that closing copies. Their rows take about three times as much.
+const COPIED_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A pattern counts as large from this fraction of that limit, which is about 200 UUIDs.
-const LARGE_PATTERNS_PER_LIMIT: u64 = 4096;
+const LARGE_PATTERNS_PER_LIMIT: u64 = 512;
 /// How often the size of the index is checked, and the delay after the first failure.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The checks pause once this many have seen no change. The memtable is written back before that.

@@ -111,10 +111,16 @@ impl Writer {
         space: &SpaceName,
         read: impl Fn(&SpaceReplica) -> Result<T, replica::Error> + Send + 'static,
     ) -> Result<T> {
-        let result = self.inspect(space, move |replica| {
-            replica.merge_all()?;
+        let space = space.clone();
+        let result = self.inspect_store(move |writer| {
+            if writer.replica(&space)?.is_merging() {
+                writer.replica(&space)?.merge_all()?;
+                // The commit retracts the deleted episodes that the merge has brought.
+                writer.commit()?;
+            }
+            let replica = writer.replica(&space)?;
             match replica.lost().len() {
-                0 => read(replica).map(Ok),
+                0 => Ok(Ok(read(replica)?)),
                 lost => Ok(Err(lost)),
             }
         })?;

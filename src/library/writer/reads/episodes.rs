@@ -2,14 +2,14 @@
 //! number.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 
 use consilience_crdt::model::codec::key;
-use consilience_crdt::model::{EpisodeForm, EpisodeId, Key, Pattern, PatternId, SpaceName};
-use consilience_crdt::replica::{self, Excerpt};
+use consilience_crdt::model::{EpisodeId, Key, Pattern, PatternId, SpaceName};
+use consilience_crdt::replica;
 
-use super::read_pattern;
-use crate::storage::{Detail, Reader};
+use super::contents::read_sampled;
+use crate::storage::Detail;
+use crate::tombstone::tombstones_of;
 use crate::writer::error::Result;
 use crate::writer::handle::Writer;
 use crate::writer::shared::View;
@@ -61,6 +61,38 @@ impl Writer {
         Ok(answers.filter(|(_, cited)| !cited.is_empty()).collect())
     }
 
+    /// Like [`Writer::deleted_among`], but faster if the space cites most of the `episodes`. Those
+    /// cannot be deleted, and the table of deletions can be much larger.
+    pub fn deleted_among_reported(
+        &self,
+        space: &SpaceName,
+        episodes: &[String],
+    ) -> Result<BTreeSet<String>> {
+        let all = || episodes.iter().map(String::as_str);
+        let Some(view) = self
+            .space(space)
+            .filter(|view| !view.is_unchecked && view.lost.is_empty())
+        else {
+            return self.deleted_among(space, &Vec::from_iter(all()));
+        };
+        let read = || self.reader().unlisted_among(view.number, space, all());
+        self.deleted_among(space, &self.scan(space, &view, read)?)
+    }
+
+    /// Returns those `episodes` that were deleted with the salt of their space. The other deletions
+    /// are in [`Erased`](crate::tombstone::Erased).
+    pub fn deleted_among(&self, space: &SpaceName, episodes: &[&str]) -> Result<BTreeSet<String>> {
+        let tombstones = tombstones_of(space);
+        let Some(view) = self.space(&tombstones) else {
+            return Ok(BTreeSet::new());
+        };
+        let deleted = self.scan(&tombstones, &view, || {
+            let reader = self.reader();
+            reader.deleted_among(view.number, &tombstones, episodes.iter().copied())
+        })?;
+        Ok(deleted.into_iter().map(String::from).collect())
+    }
+
     /// Returns the number of distinct episodes in each group of patterns, as of one commit.
     pub fn count_episodes(
         &self,
@@ -79,31 +111,4 @@ impl Writer {
 fn readable_keys(space: &SpaceName, view: &View, ids: &[PatternId]) -> Vec<Key> {
     let keys = ids.iter().map(|id| key(space.as_str(), id));
     keys.filter(|key| !view.lost.contains(key)).collect()
-}
-
-/// Completes a pattern that was read with [`Detail::Sample`].
-pub(super) fn read_sampled(
-    reader: &Reader,
-    number: u16,
-    space: &SpaceName,
-    excerpt: Excerpt,
-) -> io::Result<Pattern> {
-    let Some(omitted) = excerpt.omitted.as_ref() else {
-        return read_pattern(reader, excerpt);
-    };
-
-    let form = EpisodeForm::Sampled(omitted.episode_count);
-    let mut contents = reader.located_contents(&excerpt.pattern, &excerpt.contents)?;
-    let mut pattern = Pattern::read(excerpt.pattern, excerpt.entries, |digest| {
-        io::Result::Ok(contents.remove(digest))
-    })?;
-    pattern.sources.form = form;
-
-    let quoted = &pattern.quoted_episodes() - &pattern.episodes;
-    if !quoted.is_empty() {
-        let query = (vec![key(space.as_str(), &pattern.id)], &quoted);
-        let cited = reader.cited(number, space, &[query])?;
-        pattern.episodes.extend(cited.into_iter().flatten());
-    }
-    Ok(pattern)
 }

@@ -20,6 +20,7 @@ use super::index_source::{IndexSource, fall_back_to_memory};
 use super::job::Job;
 use crate::storage::{Checkpoint, Disk, FILE_MAX, Files, Index, SledIndex, lock};
 use crate::writer::compaction::state::Compaction;
+use crate::writer::deletions::state::Deletions;
 use crate::writer::error::Result;
 use crate::writer::shared::{Identity, Shared, Watchers};
 
@@ -115,6 +116,7 @@ impl WriterThread {
             restrictions: Mutex::default(),
             journal: Mutex::default(),
             spaces_with_losses: Mutex::default(),
+            erased: Mutex::default(),
             confirmed_time: AtomicU64::new(0),
             commits: Mutex::new(Some(0)),
             committed: Condvar::new(),
@@ -129,7 +131,7 @@ impl WriterThread {
             queued_writes: Arc::default(),
         });
 
-        let needs_replay = disk.unindexed > 0;
+        let needs_replay = disk.unindexed > 0 || disk.unchecked_spaces().next().is_some();
         let mut writer = Self {
             files,
             index_source,
@@ -148,6 +150,7 @@ impl WriterThread {
             pending_commits: Vec::new(),
             shared,
             compaction: Compaction::default(),
+            deletions: Deletions::default(),
             rebuilds: 0,
             failure: None,
         };

@@ -62,6 +62,9 @@ impl Successor {
 
         // Each database records its own snapshot.
         rows.remove(SLED_SNAPSHOT);
+        // sled writes a page again when it splits, which takes less room without the values.
+        let keys = rows.keys().map(|key| (key.clone(), Some([].into())));
+        self.generation.apply(&keys.collect())?;
         self.generation.apply(&rows)?;
 
         let Some(next) = next else { return Ok(false) };

@@ -116,7 +116,8 @@ impl Table {
             }
         };
 
-        if old.is_some() && is_of_episodes(key) {
+        // A renewal replaces only empty values, which leave no garbage.
+        if matches!(&old, Some(old) if old.len() > CHECKSUM) && is_of_episodes(key) {
             self.clean()?;
         }
         if let Some(old) = old

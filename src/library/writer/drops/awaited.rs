@@ -7,13 +7,13 @@
 use consilience_crdt::model::{Actor, Change, EPISODES_MAX, EpisodeId, PatternId, SpaceName};
 use consilience_crdt::replica::VersionRow;
 
-use super::error::Result;
-use super::handle::Writer;
-use super::reads::ReadMode;
-use super::restrictions::awaited_space;
-use super::thread::job::OWN_COMMIT;
-use super::thread::{WriterThread, is_blank};
 use crate::tombstone::space_of;
+use crate::writer::error::Result;
+use crate::writer::handle::Writer;
+use crate::writer::reads::ReadMode;
+use crate::writer::restrictions::awaited_space;
+use crate::writer::thread::job::OWN_COMMIT;
+use crate::writer::thread::{WriterThread, is_blank};
 
 /// The most rows that one drop records. A space can be dropped again while it waits.
 const ROWS_MAX: usize = EPISODES_MAX / 4;

@@ -22,6 +22,8 @@ use crate::writer::Result;
 const WORD_INDEX_MAX: usize = 1024;
 
 /// A [belief](crate::Space::current_beliefs) with a sample of its episodes.
+///
+/// A summary never changes, so it can show episodes and quotes that were deleted after it was read.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct BeliefSummary {
@@ -82,9 +84,9 @@ impl BeliefSummary {
 
     /// Returns all episodes.
     ///
-    /// Those of a large belief are read from the store, so the result can be newer than the summary,
-    /// and is empty if the belief has since been removed. That read fails if the store is closed,
-    /// the space was dropped, or a member is damaged. It never returns only a part.
+    /// If a member has more than 256, they are read from the store. The result can then be newer
+    /// than the summary, and is empty if the belief has since been removed. That read fails if the
+    /// store is closed, the space was dropped, or a member is damaged. It never returns only a part.
     pub fn episodes(&self) -> Result<BTreeSet<EpisodeId>> {
         let needs_store = self.members.iter().any(|member| !member.is_whole());
         let is_read = |member: &&Member| needs_store && member.origin != Origin::Unsaved;

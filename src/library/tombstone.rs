@@ -117,9 +117,11 @@ pub use self::evidence::{Admission, EpisodeTimes, Evidence};
 pub use self::exemptions::SharedEpisodes;
 pub use self::index::{TombstoneIndex, Tombstones};
 pub use self::marker::salt::{Salt, tombstones_of};
+#[cfg(feature = "internals")]
+pub use self::marker::salted;
 pub use self::marker::{
     ANY_EVIDENCE, BY_MEANING, EpisodeDigest, THRESHOLD_SETTING, is_blank, is_flag, is_sentinel,
-    salted, space_of,
+    space_of,
 };
 pub use self::record::Tombstone;
 pub use self::retired::RetiredHeader;

@@ -2,7 +2,10 @@
 
 use consilience::storage::TemporaryFiles;
 use consilience::testing::store_with_log;
-use consilience::{Observation, Space, Store};
+use consilience::{Metadata, Observation, PatternId, Space, Store};
+use consilience_crdt::model::codec::encode;
+use consilience_crdt::model::{self, Change, NewDescription, ReplicaId};
+use consilience_crdt::replica::{Memory, Replica};
 
 use super::{dump, load};
 
@@ -279,4 +282,34 @@ fn a_repeated_restore_finishes_a_recovery_that_a_full_disk_has_interrupted() {
     new.restore(&mut &saved[..], None).unwrap();
     load(&new, &backup(old.store()));
     assert_eq!(space.len(), Ok(20));
+}
+
+#[test]
+fn a_backup_loads_however_its_writer_has_printed_numbers() {
+    for text in [
+        r#"{"price":19.90}"#,
+        r#"{"nanoseconds":1.7936064e18}"#,
+        r#"{"huge":1e400}"#,
+    ] {
+        let metadata = Metadata::from_stored(text).unwrap();
+        let written = model::Observation {
+            pattern: PatternId::new("order").unwrap(),
+            episodes: [].into(),
+            description: Some(NewDescription {
+                metadata: Some(metadata.clone()),
+                ..NewDescription::default()
+            }),
+            opinion: None,
+            weight: None,
+            at: None,
+        };
+        let random = Box::new(|| 1);
+        let mut server = Replica::open("default", ReplicaId(1), Memory::default(), random).unwrap();
+        let events = server.write(&Change::Observe(written), 0).unwrap();
+        let [space, copy] = [node(), node()];
+        space.replication().apply(&encode(&events[0])).unwrap();
+
+        load(copy.store(), &backup(space.store()));
+        assert_eq!(copy.get("order").unwrap().unwrap().metadata, Some(metadata));
+    }
 }

@@ -1,11 +1,13 @@
 //! Application-defined metadata on a pattern.
 //!
 //! Metadata is stored as JSON text. The constructors sort object keys, so equal objects have equal
-//! bytes and digests.
+//! bytes and digests. Stored text is never printed again, because how `serde_json` prints a number
+//! depends on its version, and on features that any crate of a program can enable.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::de::{DeserializeOwned, Error as _};
+use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};
 
@@ -34,9 +36,12 @@ impl Metadata {
         Self::within_limit(&fields.to_string())
     }
 
-    fn checked(text: &str) -> Result<Self, Invalid> {
+    /// Takes the text of stored metadata as it is, so that it keeps its digest.
+    #[doc(hidden)]
+    pub fn from_stored(text: &str) -> Result<Self, Invalid> {
         let metadata = Self::within_limit(text)?;
-        metadata.get::<Map<String, Value>>()?;
+        // The writer may have had a greater range of numbers.
+        metadata.get::<BTreeMap<String, IgnoredAny>>()?;
         Ok(metadata)
     }
 
@@ -84,7 +89,7 @@ impl<'de> Deserialize<'de> for Metadata {
         let read = if deserializer.is_human_readable() {
             Self::new(&Map::<String, Value>::deserialize(deserializer)?)
         } else {
-            Self::checked(&String::deserialize(deserializer)?)
+            Self::from_stored(&String::deserialize(deserializer)?)
         };
         read.map_err(D::Error::custom)
     }
@@ -92,8 +97,6 @@ impl<'de> Deserialize<'de> for Metadata {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
 
     #[test]

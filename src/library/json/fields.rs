@@ -34,15 +34,16 @@ impl Episode {
 #[serde(untagged, expecting = "a time must be a timestamp or a number")]
 pub enum Time {
     Text(String),
-    /// Unix time in seconds or milliseconds.
-    Number(f64),
+    /// Unix time in seconds or milliseconds. With the feature `arbitrary_precision` of `serde_json`,
+    /// an untagged enum cannot read an `f64`.
+    Number(serde_json::Number),
 }
 
 impl Time {
     pub fn read(self) -> Result<SystemTime, String> {
         let text = match self {
             Self::Text(text) => text,
-            Self::Number(number) => return from_unix_time(number),
+            Self::Number(number) => number.to_string(),
         };
         if let Ok(time) = text.parse::<jiff::Timestamp>() {
             let since = Duration::try_from(time.as_duration()).unwrap_or_default();

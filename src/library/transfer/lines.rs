@@ -268,7 +268,7 @@ impl PatternLine {
         let embeddings = embeddings.map(|embedding| embedding.map(Content::Embedding));
         let texts = self.texts.into_values().map(|text| Ok(Content::Text(text)));
         let metadata = self.metadata.values();
-        let metadata = metadata.map(|fields| Metadata::from_json(fields).map(Content::Metadata));
+        let metadata = metadata.map(|fields| Metadata::from_stored(fields).map(Content::Metadata));
         let entries = self.events.into_iter().map(|event| {
             let (dot, hash, entry) = event.into_entry()?;
             hashes.insert(dot.clone(), hash);

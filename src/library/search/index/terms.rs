@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::slice;
 
 use consilience_crdt::model::Metadata;
+use itertools::Itertools;
 use serde_json::{Map, Value};
 
 /// Returns the index terms: one `name:value` term per field, or per element of an array. A
@@ -21,16 +22,42 @@ pub fn terms(metadata: &Metadata) -> BTreeSet<String> {
 
 /// Formats an index term. Equal numbers such as 1 and 1.0 produce the same term.
 pub fn term(name: &str, value: &Value) -> String {
-    let whole = value
-        .as_f64()
-        .filter(|number| number.fract() == 0.0 && number.abs() < 1e15);
-    let value = whole.map_or_else(|| value.to_string(), |number| format!("{number:.0}"));
-    format!("{}:{value}", Value::from(name))
+    format!("{}:{}", Value::from(name), canonical(value))
+}
+
+/// Prints a value so that its numbers do not depend on the version or features of `serde_json`.
+fn canonical(value: &Value) -> String {
+    match value {
+        Value::Number(number) => match (number.as_i128(), number.as_f64()) {
+            (Some(integer), _) if integer.unsigned_abs() <= u64::MAX.into() => integer.to_string(),
+            (_, Some(float)) if float.fract() == 0.0 && float.abs() < 1e15 => format!("{float:.0}"),
+            (_, Some(float)) => format!("{float:e}"),
+            _ => number.to_string(),
+        },
+        Value::Array(values) => format!("[{}]", values.iter().map(canonical).join(",")),
+        Value::Object(fields) => {
+            let fields = fields.iter().map(|(name, value)| term(name, value));
+            format!("{{{}}}", fields.sorted().join(","))
+        }
+        _ => value.to_string(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_term_does_not_depend_on_the_spelling_of_a_number() {
+        for (text, expected) in [
+            ("19.90", "1.99e1"),
+            ("1.7936064e+18", "1.7936064e18"),
+            ("18446744073709551615", "18446744073709551615"),
+            (r#"[{"b":2.0,"a":0.50}]"#, r#"[{"a":5e-1,"b":2}]"#),
+        ] {
+            assert_eq!(canonical(&serde_json::from_str(text).unwrap()), expected);
+        }
+    }
 
     #[test]
     fn filters_match_array_elements() {

@@ -399,9 +399,9 @@ pub enum Verb {
     /// is being written, or if it would contain a deleted episode that the store cannot retract
     /// yet, as on a full disk. --all skips a space that was dropped before its turn.
     ///
-    /// With --all, the dump also has the names of the nodes, which are host names by default, and
-    /// those of the authors of a shared memory. It can contain data that was erased while it was
-    /// being written, which `status` and `diff` do not show.
+    /// A backup of all spaces also has the names of the nodes, which are host names by default,
+    /// and those of the authors of a shared memory. A dump can contain data that was erased while
+    /// it was being written, which `status` and `diff` do not show.
     ///
     /// If the server stops in the meantime, the dump opens the store itself, and steps aside for
     /// `serve` or `Host::open`. A program that uses `Store::open` cannot start until the dump ends.
@@ -412,8 +412,9 @@ pub enum Verb {
         /// and keeps its permissions. Only you can read a new file
         #[arg(short = 'o', long = "output", value_name = "FILE")]
         file: Option<PathBuf>,
-        /// Write all spaces, for a backup of the whole store
-        #[arg(long, conflicts_with = "space")]
+        /// Write a backup: all spaces, each with its trash, its other records of deletions and its
+        /// belief threshold. With --space, write all that for only one space
+        #[arg(long)]
         all: bool,
     },
     /// Merge dumps into the store, or add observations from files

@@ -120,7 +120,7 @@ pub use self::marker::salt::{Salt, tombstones_of};
 #[cfg(feature = "internals")]
 pub use self::marker::salted;
 pub use self::marker::{
-    ANY_EVIDENCE, BY_MEANING, EpisodeDigest, THRESHOLD_SETTING, is_blank, is_flag, is_sentinel,
+    ANY_EVIDENCE, BY_MEANING, EpisodeDigest, THRESHOLD_SETTING, has_engine_writes, is_blank, is_flag, is_sentinel,
     space_of,
 };
 pub use self::record::Tombstone;

@@ -67,13 +67,6 @@ const RULES: &[Rule] = &[
         when: When::Always,
         reason: "this command lists every space, and changes only those in its arguments",
     },
-    // clap reports this conflict only if `--space` follows the command.
-    Rule {
-        commands: commands![Dump],
-        options: &["space"],
-        when: When::With(&["all"]),
-        reason: "--all dumps every space",
-    },
     Rule {
         commands: commands![Status, Dump, Root, History, Verify],
         options: &["store", "memory"],

@@ -16,7 +16,7 @@ use consilience_memory::backup;
 use consilience_memory::semantic::preserving_embeddings;
 use consilience_memory::sharing::{self, Listed, SharedMemories};
 use consilience_memory::support::files::replace_with;
-use consilience_memory::support::text::bytes;
+use consilience_memory::support::text::{bytes, quoted};
 use consilience_memory::support::time::date;
 use consilience_memory::{Following, ImportLedger, remotes, web};
 use serde_json::{Value, json};
@@ -32,7 +32,7 @@ use crate::ui::terminal::say;
 
 pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Result<()> {
     let store = source.open(cli)?;
-    let space = if all {
+    let space = if all && cli.space.is_none() {
         None
     } else {
         let space = space(cli, &store).map_err(|mut failure| {
@@ -44,18 +44,24 @@ pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Resul
         report_other_spaces(&space, "To include them, add --all", cli)?;
         Some(space)
     };
-    if all {
-        name_shared_memories(&store, "dump", "dump --all", cli);
+    match &space {
+        None => name_shared_memories(&store, "dump", "dump --all", cli),
+        Some(space) if !all && space.replication().versions()?.has_engine_writes() => say!(
+            "this dump lacks the removals, the deleted episodes and the threshold of the space, so \
+             an engine could report what was removed. To include them, add `--all --space {}`",
+            quoted(space.name())
+        ),
+        Some(_) => {}
     }
     let dump = |output: &mut dyn Write| -> Result<()> {
         let mut output = BufWriter::new(output);
-        match &space {
-            Some(space) => space.dump(&mut output)?,
-            None => {
-                for warning in backup::write(&store, &mut output)? {
-                    say!("warning: {warning}");
-                }
-            }
+        let warnings = match &space {
+            None => backup::write(&store, &mut output)?,
+            Some(space) if all => backup::write_space(space, &mut output)?,
+            Some(space) => space.dump(&mut output).map(|()| Vec::new())?,
+        };
+        for warning in warnings {
+            say!("warning: {warning}");
         }
         Ok(output.flush()?)
     };

@@ -18,6 +18,7 @@ use super::observation::Observation;
 use super::space::Space;
 use crate::erasure::Erasure;
 use crate::process::Call;
+use crate::tombstone::has_engine_writes;
 use crate::writer::{Error, ErrorKind, Result};
 
 /// How long loading a dump waits for the store to finish a catch-up with a peer.
@@ -65,6 +66,12 @@ impl Versions {
     #[doc(hidden)]
     pub fn precedes_erasure(&self, request: &Erasure, space: &SpaceName) -> bool {
         request.has_events_after(space, &self.0)
+    }
+
+    /// Whether an engine has made any of the changes.
+    #[doc(hidden)]
+    pub fn has_engine_writes(&self) -> bool {
+        has_engine_writes(&self.0)
     }
 
     /// Adds all changes in `other` (the union of the two vectors).

@@ -8,7 +8,7 @@ pub(super) mod salt;
 use std::fmt;
 
 use consilience_crdt::model::codec::{digest, with_encoding};
-use consilience_crdt::model::{Digest, EpisodeId, Invalid, PatternId, SpaceName};
+use consilience_crdt::model::{Digest, EpisodeId, Invalid, PatternId, SpaceName, Versions};
 use data_encoding::BASE64;
 
 use super::hints::Hint;
@@ -49,6 +49,11 @@ pub fn space_of(name: &SpaceName) -> SpaceName {
 /// Other nodes then have no use for it, unless the main space has events.
 pub fn is_blank(len: usize, contains: impl FnOnce(&PatternId) -> bool) -> bool {
     len == 0 || len == 1 && PatternId::new(BY_MEANING).is_ok_and(|id| contains(&id))
+}
+
+/// Whether an engine has written to the space that has these `versions`.
+pub fn has_engine_writes(versions: &Versions) -> bool {
+    versions.dots.keys().any(|actor| actor.is_engine())
 }
 
 /// Whether a pattern of the tombstone space holds a setting or salted digests, and nothing that an

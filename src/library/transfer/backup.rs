@@ -59,8 +59,20 @@ impl<'a> BackupWriter<'a> {
     /// Adds all spaces of a store. Returns a warning for each that was dropped before its turn, and
     /// one if the store's limits cannot be read.
     pub fn add_store(&mut self, store: &Store) -> Result<Vec<String>> {
-        let mut names = store.spaces()?;
+        self.add_groups(store, store.spaces()?)
+    }
 
+    /// Adds one space with its tombstones and the records of its feeds. Returns warnings like
+    /// [`BackupWriter::add_store`], but fails if the space was dropped.
+    pub fn add_whole_space(&mut self, space: &Space) -> Result<Vec<String>> {
+        let mut names = space.store.spaces()?;
+        names.retain(|name| *name == space.name || name.feed_target() == Some(space.name()));
+        let warnings = self.add_groups(&space.store, names)?;
+        space.store.existing_space(&space.name)?;
+        Ok(warnings)
+    }
+
+    fn add_groups(&mut self, store: &Store, mut names: Vec<SpaceName>) -> Result<Vec<String>> {
         // Damaged settings must not prevent a backup, and must not make it disclose a space either.
         let mut warnings = Vec::new();
         let withheld = store.withheld_among(&names).unwrap_or_else(|error| {

@@ -44,6 +44,10 @@ impl Space {
     /// replicas produce identical bytes. Writes may continue, and the dump holds the state at one
     /// instant near its end.
     ///
+    /// The dump has only the patterns. It lacks the trash, the belief threshold, and the records
+    /// that keep engines from reporting what was removed or deleted. A backup has those too: see
+    /// [`Store::dump`](crate::Store::dump).
+    ///
     /// Fails with [`ErrorKind::Busy`] rather than write a deleted episode that the store cannot
     /// retract yet, for example because its disk is full.
     pub fn dump(&self, output: &mut dyn Write) -> Result<()> {

@@ -23,7 +23,7 @@ use super::lines::{
 use super::spool::Spool;
 use super::values::Values;
 use super::{Loaded, plain};
-use crate::tombstone::space_of;
+use crate::tombstone::{has_engine_writes, space_of};
 use crate::writer::{Error, ErrorKind, Result};
 
 /// Reads at least one dump, and fails if the input ends early. `space` overrides the destination.
@@ -313,7 +313,7 @@ impl Dump {
 
     /// Whether an engine has ever written to the space.
     pub fn has_engine_writes(&self) -> bool {
-        self.versions.dots.keys().any(|actor| actor.is_engine())
+        has_engine_writes(&self.versions)
     }
 
     /// Reads a pattern, if the dump has it.

@@ -63,6 +63,15 @@ pub fn write(store: &Store, output: &mut dyn Write) -> Result<Vec<String>> {
     Ok(warnings)
 }
 
+/// Writes one space with its trash, the other records of its deletions, and its belief threshold.
+/// Returns warnings like [`write()`].
+pub fn write_space(space: &Space, output: &mut dyn Write) -> Result<Vec<String>> {
+    let mut backup = BackupWriter::new(output);
+    let warnings = backup.add_whole_space(space)?;
+    backup.finish()?;
+    Ok(warnings)
+}
+
 /// Copies the pins, and the names of `writers`. With the names of other nodes, stores that have the
 /// same patterns would write different dumps.
 fn private_settings(store: &Store, writers: &BTreeSet<String>) -> Result<Vec<Observation>> {

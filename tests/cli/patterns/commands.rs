@@ -587,7 +587,6 @@ fn ignored_options_get_a_warning_and_keep_the_exit_code() {
         ("verify --space other", 0, "--space"),
         ("--space other peers", 13, "--space"),
         ("--space other sync nowhere", 14, "--space"),
-        ("--space other dump --all", 0, "--space"),
         ("--store other root store", 0, "--store"),
         ("--store other diff store store", 0, "--store"),
         ("--store other --space other man", 0, "--store, --space"),

@@ -750,11 +750,15 @@ fn tombstones_reach_engines_on_other_nodes() {
     }
 
     space.erase(["rain"], LIMIT).unwrap();
-    until("only the hashes of the episodes are left", || {
-        [&a, &b]
-            .iter()
-            .all(|node| matches!(&removed(node, "wanted")[..], [id] if id.contains("erased")))
-    });
+    until(
+        "only the hashes of the id and the episodes are left",
+        || {
+            [&a, &b].iter().all(|node| {
+                let ids = removed(node, "wanted");
+                ids.len() == 3 && ids.iter().all(|id| id.starts_with("\0erased-"))
+            })
+        },
+    );
     let feed = b.space("wanted").unwrap().feed("engine").unwrap();
     assert_eq!(feed.report(rain()).unwrap().changed, 0);
 }

@@ -7,10 +7,12 @@ mod changes;
 #[cfg(feature = "net")]
 mod claims;
 mod clock;
+mod confidences;
 mod damage;
 mod descriptions;
 pub mod drops;
 mod dumps;
+mod erasures;
 mod errors;
 #[cfg(feature = "net")]
 mod exchanges;

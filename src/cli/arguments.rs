@@ -421,12 +421,13 @@ pub enum Verb {
     ///
     /// Without --restore or --space, a dump is merged like a sync, and adds no pins.
     ///
-    /// From a backup of several spaces, the command skips those that were erased or dropped since.
-    /// --space, or a backup of one space, loads an erased space with a warning.
+    /// The command skips the spaces that were erased since the dump and, in a backup of several
+    /// spaces, the dropped ones.
     ///
     /// The trash and the other records of deletions would delete data in an unrelated space.
-    /// --restore and --space therefore load them only into a space that has never had a write, or
-    /// into a replica of the same space, and never from a personal memory into a shared one.
+    /// --space therefore loads them only into a space that has never had a write, or into a replica
+    /// of the same space, and never from a personal memory into a shared one. --restore fails
+    /// rather than skip them for a space that you have not named.
     #[command(after_help = OBSERVATIONS)]
     Load(maintenance::load::Load),
     /// Print the Merkle root hash, which matches on nodes in sync

@@ -6,7 +6,8 @@
 //! - A **tombstone** keeps engines from restoring a pattern, and allows an undo. It is stored in
 //!   the tombstone space (`tombstone/verdict.rs`, `feed/reconcile.rs`, `writer/expiry.rs`).
 //! - **Erased, deleted and retired ids** are not written again. Sentinels hold their salted digests
-//!   (`feed/erasures.rs`, `writer/deletions.rs`, `store/retired.rs`).
+//!   (`feed/erasures.rs`, `writer/deletions.rs`, `store/retired.rs`). The **mark** of an erased
+//!   pattern binds restores, repairs and copies (`tombstone/erased/marks.rs`).
 //! - An **erasure request** deletes the bytes on every node. It is in the member list ([`Eraser`]).
 //! - The **cutoff** of an erased space keeps late engines from refilling it. A sentinel and a local
 //!   space hold it (`retractor/space_erasure.rs`).

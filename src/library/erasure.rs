@@ -15,13 +15,15 @@
 //! 2. Whenever a replica comes to have the events of a request, the store rewrites its log if that
 //!    holds anything removed from the patterns, and purges its derived files: see `review.rs`.
 //!
-//! Concurrent and later writes are not covered. They survive, along with the ids that they name.
-//! `whole.rs` extends a request to everything that a space has held.
+//! Concurrent and later writes are not covered. Manual ones survive, along with the ids that they
+//! name, and `tombstone/erased/copies.rs` removes the others. `whole.rs` extends a request to
+//! everything that a space has held, and `records.rs` to the records of feeds.
 //!
 //! `list.rs` replicates requests through the member list, `exchange/protocol.rs` through a shared
 //! folder, and `stored.rs` encodes them as patterns. All I/O goes through [`ErasureIo`].
 
 mod list;
+mod records;
 mod request;
 mod review;
 mod standings;
@@ -32,10 +34,9 @@ mod whole;
 
 pub use consilience_crdt::replica::ALL_PATTERNS;
 pub use list::{acknowledgements, share};
-pub use request::ErasedSpaces;
 #[cfg(feature = "internals")]
 pub use request::RETENTION_SECS;
 pub use request::{EVENTS_MAX, Erasure, ErasureIo, PATTERNS_MAX};
 pub use review::{Cleanup, Progress, Review};
-pub use stored::{add, current, parse_dot, readable_in, space};
+pub use stored::{add, current, parse_dot, plan_new, readable_in, space};
 pub use whole::{REMOVAL_BATCH, is_vacant};

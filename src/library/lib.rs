@@ -275,9 +275,12 @@ pub use transfer::Loaded;
 #[doc(hidden)]
 pub use transfer::backup::BackupWriter;
 #[doc(hidden)]
-pub use transfer::selection::{Dumps, deleted::Deletion};
-#[doc(hidden)]
 pub use transfer::spool::Spool;
+#[doc(hidden)]
+pub use transfer::{
+    FromCopy,
+    selection::{Dumps, LoadMode},
+};
 pub use writer::{Cursor, Damage, EmbeddingMatrix, Error, ErrorKind, ErrorReason, PastChange};
 
 #[cfg(doctest)]

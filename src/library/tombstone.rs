@@ -2,7 +2,8 @@
 //!
 //! A pattern that was removed, or had episodes retracted, has a **tombstone**: a pattern with the
 //! same id in a hidden companion space. That space is replicated along with the main one, and
-//! exists as soon as any node has a feed for it, uses its trash or sets its belief threshold. A
+//! exists as soon as any node has a feed for it, uses its trash or sets its belief threshold. An
+//! erasure creates it too, but only for its mark: see `erased/marks.rs`. A
 //! tombstone holds the episodes and the embedding of the removed pattern, plus **markers**:
 //! episodes that start with a NUL character and record what has happened since.
 //!
@@ -108,11 +109,14 @@ mod updates;
 mod verdict;
 
 pub use self::content::{
-    expire, has_lost_text, keep_content, keeps_content, keeps_text, real_embedding, real_label,
+    expire, has_lost_text, keep_content, keeps_content, keeps_mean, keeps_text, kept_opinions,
+    real_embedding, real_label,
 };
 pub use self::coverage::{CoveredPattern, Overrides, Related};
 pub use self::deleted::{ErasedHeader, Mentions, Retraction, deleted_digest, deletion_updates};
 pub use self::erased::Erased;
+pub use self::erased::copies::EngineCopy;
+pub use self::erased::marks::{Extent, MARK_PREFIX, Marks, NewMark, UNTRACKED, untracked};
 pub use self::evidence::{Admission, EpisodeTimes, Evidence};
 pub use self::exemptions::SharedEpisodes;
 pub use self::index::{TombstoneIndex, Tombstones};
@@ -120,15 +124,14 @@ pub use self::marker::salt::{Salt, tombstones_of};
 #[cfg(feature = "internals")]
 pub use self::marker::salted;
 pub use self::marker::{
-    ANY_EVIDENCE, BY_MEANING, EpisodeDigest, THRESHOLD_SETTING, has_engine_writes, is_blank, is_flag, is_sentinel,
-    space_of,
+    ANY_EVIDENCE, BY_MEANING, EpisodeDigest, THRESHOLD_SETTING, has_engine_writes, is_blank,
+    is_flag, is_marker, is_sentinel, source_of, space_of,
 };
 pub use self::record::Tombstone;
 pub use self::retired::RetiredHeader;
 pub use self::sentinel::{Sentinel, holds_digests};
 pub use self::threshold::Threshold;
 pub use self::updates::{
-    Source, cited_again, forever, restored, retracted, retraction_updates, updates_for,
-    written_again,
+    Source, cited_again, forever, retracted, retraction_updates, updates_for, written_again,
 };
 pub use self::verdict::Verdict;

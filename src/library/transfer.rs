@@ -7,6 +7,7 @@
 pub mod backup;
 mod clones;
 mod dump;
+mod erased;
 mod lines;
 mod load;
 mod parse;
@@ -28,6 +29,7 @@ type Digests = BTreeMap<Key, Digest>;
 /// The result of loading a file into one space. Each dump in a file has its own result.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
+#[allow(clippy::struct_excessive_bools)] // They are independent.
 pub struct Loaded {
     /// The destination space.
     pub space: SpaceName,
@@ -46,15 +48,31 @@ pub struct Loaded {
     /// Whether the dump's tombstones were left out, because the destination holds other data that
     /// they could delete. The trash is then missing, and engines can report removed patterns again.
     pub has_skipped_tombstones: bool,
-    /// The patterns that a restore has brought back although they were erased after the dump was
-    /// written. The store knows of an erasure for 90 days.
+    /// The number of patterns that were left out, because they were erased or removed forever after
+    /// the dump was written.
+    pub erased: usize,
+    /// Whether the whole space was left out, because it was erased after the dump was written.
+    pub is_erased_space: bool,
+    /// The erased patterns that [`Store::restore_including_erased`](crate::Store::restore_including_erased)
+    /// has brought back, other than those of an erased space.
     pub revived: BTreeSet<PatternId>,
-    /// Whether other erased data may be back too. The erasure of an assistant's fact names no
-    /// pattern, so neither a restore nor the repair of a damaged log can leave it out.
+    /// Whether that method may have brought back other erased data too, such as an earlier text.
     pub may_have_revived_others: bool,
+    /// What the load has found if the dump is from a copy of this store.
+    #[doc(hidden)]
+    pub copy: Option<FromCopy>,
     /// Whether the load has [paused](crate::Cluster::pause_space) the space, because it is new to
     /// this store, and the store that wrote the backup did not replicate it.
     pub has_paused: bool,
+}
+
+/// What a load does about the concurrent confidences of a store and its copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FromCopy {
+    /// The store has taken a new identity, so both count.
+    Separated,
+    /// This many patterns show only the newer one.
+    Hidden(usize),
 }
 
 impl Loaded {
@@ -67,6 +85,9 @@ impl Loaded {
             unknown_fields: BTreeSet::new(),
             edited: BTreeSet::new(),
             has_skipped_tombstones: false,
+            erased: 0,
+            is_erased_space: false,
+            copy: None,
             revived: BTreeSet::new(),
             may_have_revived_others: false,
             has_paused: false,

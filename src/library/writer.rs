@@ -49,6 +49,7 @@ pub use self::shared::{Commit, Identity};
 pub use self::system::{milliseconds, random};
 pub use self::thread::index_source::IndexSource;
 pub use self::thread::latencies::Latencies;
+pub use self::writes::removals::{Keep, Removed};
 pub use self::writes::{Own, Reported, Writes};
 pub use crate::erasure::Erasure;
 pub use crate::storage::{SpaceReplica, lock};

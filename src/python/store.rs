@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf, absolute};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use consilience::{Config, Error, Loaded};
+use consilience::{Config, Error, LoadMode, Loaded};
 use consilience_memory::Error as MemoryError;
 use consilience_memory::backup::{self, Backup};
 use consilience_memory::home::{Home, HomeOptions, JoinOptions, RunOptions};
@@ -21,7 +21,7 @@ use consilience_memory::remotes::{Location, Remote};
 use consilience_memory::router::create_ticket;
 use consilience_memory::sharing::missed_keys_warning;
 use consilience_memory::support::store::describe_erasures;
-use pyo3::exceptions::PyOSError;
+use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
 
 pub use self::peer::Peer;
@@ -532,11 +532,28 @@ impl Store {
 
     /// Merges a backup as if syncing with the node that wrote it. Patterns removed there are
     /// removed here, and patterns removed here since then stay removed unless `restore=True`.
+    /// What was erased or removed forever stays out, unless `include_erased=True` too.
     ///
     /// Returns the number of patterns that contained something new, as an `int` whose attributes
     /// report anything that was not stored.
-    #[pyo3(signature = (file, *, restore=false))]
-    fn load(&self, py: Python, file: PathBuf, restore: bool) -> PyResult<Py<PyAny>> {
+    #[pyo3(signature = (file, *, restore=false, include_erased=false))]
+    fn load(
+        &self,
+        py: Python,
+        file: PathBuf,
+        restore: bool,
+        include_erased: bool,
+    ) -> PyResult<Py<PyAny>> {
+        let mode = match (restore, include_erased) {
+            (false, false) => LoadMode::Load,
+            (false, true) => {
+                return Err(PyValueError::new_err(
+                    "`include_erased` needs `restore=True`",
+                ));
+            }
+            (true, false) => LoadMode::Restore,
+            (true, true) => LoadMode::RestoreIncludingErased,
+        };
         let opened = File::open(&file).or_else(|error| {
             let Some(number) = error.raw_os_error() else {
                 return Err(error.into());
@@ -550,16 +567,8 @@ impl Store {
         })?;
         let store = self.get()?;
         let (mut warnings, report) = write(move || -> Result<_, MemoryError> {
-            let backup = Backup::read(&store, &mut BufReader::new(opened), None)?;
-            let mut warnings = Vec::from_iter(backup.origin_warning());
-            if restore {
-                // A dropped space fails the load, so these were erased.
-                let erased = backup.deleted_spaces()?.into_keys();
-                warnings.extend(erased.map(|space| {
-                    format!("the restore has brought back data of the erased space \"{space}\"")
-                }));
-            }
-            Ok((warnings, backup.load(restore)?))
+            let backup = Backup::read(&store, &mut BufReader::new(opened), None, mode)?;
+            Ok((Vec::from_iter(backup.origin_warning()), backup.load()?))
         })?;
         for loaded in report
             .spaces
@@ -572,7 +581,7 @@ impl Store {
                 loaded.space
             ));
         }
-        warnings.extend(report.erasure_warnings());
+        warnings.extend(report.erasure_notices("`restore=True, include_erased=True`"));
         warnings.extend(report.pause_notice());
         warnings.iter().try_for_each(|warning| warn(warning))?;
         if report.skipped_pins > 0 {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use consilience::storage::{Disk, Files, SpaceStorage, TemporaryFiles, lock};
 use consilience::tombstone;
-use consilience::writer::{Identity, IndexSource, Writer};
+use consilience::writer::{Identity, IndexSource, Keep, Writer};
 use consilience_crdt::model::{Change, Digest, Observation, ReplicaId, SpaceName};
 use consilience_crdt::replica::{Memory, Replica};
 use consilience_sim::CrashingIndex;
@@ -307,16 +307,13 @@ fn a_read_error_never_separates_a_change_from_its_tombstone() {
         let writer = twice(|| log.open(&CrashingIndex::default()));
         twice(|| writer.create_space(&space).ok());
         let removal = Arc::new(vec![(Change::Remove(id.clone()), 1)]);
+        let remove = |keep| Some(writer.remove(space.clone(), removal.clone(), keep).ok()?[1]);
         let steps: [&dyn Fn() -> Option<usize>; 5] = [
             &|| write(&writer, observe("p", "first")),
-            &|| {
-                writer
-                    .forget(space.clone(), vec![id.clone()], "me".into())
-                    .ok()
-            },
+            &|| remove(Keep::Content("me".into())),
             &|| write(&writer, observe("p", "second")),
             &|| write(&writer, Change::Retract(id.clone(), episodes(&["second"]))),
-            &|| writer.remove_forever(space.clone(), removal.clone()).ok(),
+            &|| remove(Keep::Forever),
         ];
         twice(|| writer.create_space(&tombstones).ok());
         steps.map(|step| {

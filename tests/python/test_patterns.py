@@ -300,14 +300,15 @@ def test_a_backup_restores_removed_patterns_only_on_request(tmp_path: Path) -> N
             store.load(tmp_path / "missing")
 
 
-def test_a_restore_names_the_erased_patterns_that_it_brings_back(tmp_path: Path) -> None:
+def test_a_restore_brings_back_an_erased_pattern_only_on_request(tmp_path: Path) -> None:
     backup = tmp_path / "backup.jsonl"
     with consilience.open(tmp_path / "store") as store:
         store["notes"].observe("door", text="4711")
         store.dump(backup)
         store["notes"].erase(["door"])
-        with pytest.warns(UserWarning, match='erased from "notes".*"door"'):
-            assert store.load(backup, restore=True) == 1
+        with pytest.warns(UserWarning, match='from "notes".*include_erased'):
+            assert store.load(backup, restore=True) == 0
+        assert store.load(backup, restore=True, include_erased=True) == 1
 
 
 def test_a_backup_keeps_links_and_permissions(tmp_path: Path) -> None:

@@ -377,7 +377,13 @@ fn dump(store: &Store) -> Vec<u8> {
 fn sync(a: &Store, b: &Store) -> Vec<Pattern> {
     b.load(&mut &dump(a)[..], None).unwrap();
     a.load(&mut &dump(b)[..], None).unwrap();
-    assert_eq!(dump(a), dump(b));
+    // The last line can end with the identity of the store.
+    let content = |store| {
+        let dump = String::from_utf8(dump(store)).unwrap();
+        let content = dump.split(",\"store\":").next().unwrap();
+        content.trim_end().trim_end_matches('}').to_owned()
+    };
+    assert_eq!(content(a), content(b));
     patterns(a)
 }
 

@@ -9,7 +9,7 @@ use consilience_crdt::replica::{Memory, Replica};
 
 use super::{dump, load};
 
-fn node() -> Space {
+pub fn node() -> Space {
     Store::in_memory().unwrap().space("default").unwrap()
 }
 
@@ -106,6 +106,7 @@ fn a_report_changes_a_restored_confidence_unless_that_was_manual() {
         space.remove("tea").unwrap();
         if is_restored_elsewhere {
             let other = node();
+            load(other.store(), &dump(&space));
             restore(&other, &backup);
             load(&store, &dump(&other));
         } else {
@@ -118,13 +119,13 @@ fn a_report_changes_a_restored_confidence_unless_that_was_manual() {
     }
 }
 
-fn backup(store: &Store) -> Vec<u8> {
+pub fn backup(store: &Store) -> Vec<u8> {
     let mut backup = Vec::new();
     store.dump(&mut backup).unwrap();
     backup
 }
 
-fn belief_ids(space: &Space) -> Vec<String> {
+pub fn belief_ids(space: &Space) -> Vec<String> {
     let beliefs = space.current_beliefs().unwrap();
     let ids = beliefs.iter().map(|belief| belief.pattern.id.to_string());
     ids.collect()
@@ -137,7 +138,7 @@ fn report(space: &Space, id: &str, episodes: &[&str]) {
 }
 
 #[test]
-fn a_restore_on_a_new_node_undoes_the_removals_of_its_peers_and_no_earlier_ones() {
+fn a_restore_on_a_new_node_undoes_the_removals_of_its_peers_only_if_it_is_repeated() {
     let old = node();
     report(&old, "reported", &["ep-1"]);
     for id in ["manual", "removed"] {
@@ -150,19 +151,43 @@ fn a_restore_on_a_new_node_undoes_the_removals_of_its_peers_and_no_earlier_ones(
 
     let new = node();
     new.store().restore(&mut &newer[..], None).unwrap();
-    let history = new.inspect().history("manual").unwrap();
-    assert!(!history.iter().any(|change| change.is_removal));
     load(new.store(), &older);
+    assert_eq!(belief_ids(&new), ["manual", "reported"]);
+    load(new.store(), &backup(old.store()));
+    assert_eq!(new.len(), Ok(0));
+
+    new.store().restore(&mut &newer[..], None).unwrap();
     for (to, from) in [(&new, &old), (&old, &new)] {
         load(to.store(), &backup(from.store()));
         report(to, "reported", &["ep-1"]);
         assert_eq!(belief_ids(to), ["manual", "reported"]);
     }
+}
 
-    // Only the belief of an engine disappears with its last episode.
-    let maintenance = new.store().maintenance();
-    maintenance.retract_episodes("default", ["ep-1"]).unwrap();
-    assert_eq!(belief_ids(&new), ["manual"]);
+#[test]
+fn a_late_restore_takes_the_deletions_of_the_backup_or_fails() {
+    let old = node();
+    report(&old, "tea", &["kept", "deleted"]);
+    let maintenance = old.store().maintenance();
+    maintenance
+        .retract_episodes("default", ["deleted"])
+        .unwrap();
+    let saved = backup(old.store());
+
+    let new = node();
+    report(&new, "rain", &["rain-1"]);
+    new.store().restore(&mut &saved[..], None).unwrap();
+    report(&new, "tea", &["kept", "deleted"]);
+    assert_eq!(new.get("tea").unwrap().unwrap().episodes.len(), 1);
+
+    for (id, episode) in [("tea", "other"), ("snow", "deleted")] {
+        let space = node();
+        report(&space, id, &[episode]);
+        let before = backup(space.store());
+        let error = space.store().restore(&mut &saved[..], None).unwrap_err();
+        assert!(error.to_string().contains("load the backup"), "{error}");
+        assert_eq!(backup(space.store()), before);
+    }
 }
 
 #[test]
@@ -258,30 +283,27 @@ fn a_dump_without_tombstones_does_not_take_those_of_the_next_backup() {
     maintenance.retract_episodes("default", ["ep-1"]).unwrap();
 
     let joined = [backup(own.store()), backup(other.store())].concat();
-    own.store().restore(&mut &joined[..], None).unwrap();
+    own.store().restore(&mut &joined[..], None).unwrap_err();
+    own.store()
+        .restore(&mut &joined[..], Some("default"))
+        .unwrap();
     assert_eq!(belief_ids(&own), ["rain", "tea"]);
 }
 
 #[test]
-fn a_repeated_restore_finishes_a_recovery_that_a_full_disk_has_interrupted() {
+fn a_repeated_restore_finishes_one_that_a_full_disk_has_interrupted() {
     let old = node();
     let notes = (0..20).map(|id| Observation::new(id.to_string()).text("x".repeat(1000)));
     old.observe_all(notes).unwrap();
     let saved = backup(old.store());
-    old.remove_all(belief_ids(&old)).unwrap();
 
-    // There is room for the merge, but not for the new events.
     let files = TemporaryFiles::default();
     let new = store_with_log(files.clone()).unwrap();
-    files.set_free(Some(35_000));
+    files.set_free(Some(10_000));
     new.restore(&mut &saved[..], None).unwrap_err();
-    let space = new.space("default").unwrap();
-    assert_eq!(space.len(), Ok(20));
-
     files.set_free(None);
     new.restore(&mut &saved[..], None).unwrap();
-    load(&new, &backup(old.store()));
-    assert_eq!(space.len(), Ok(20));
+    assert_eq!(backup(&new), saved);
 }
 
 #[test]

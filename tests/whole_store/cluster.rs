@@ -482,9 +482,11 @@ impl Cluster {
                 resume_roots(node.store()).unwrap();
             }
         }
+        self.oracle.have_all_met = true;
         for node in 0..NODES {
             self.perform((node, 0, Action::Check));
         }
+        self.oracle.have_all_met = false;
     }
 }
 

@@ -94,7 +94,8 @@ pub enum Promise {
     /// No read shows it or its quote.
     Forgotten,
     /// Once the node also has the request, no file has the words of its note. If it
-    /// [is traceless](Oracle::is_traceless), no file has its id or its quote either.
+    /// [is traceless](Oracle::is_traceless), no file has its id or its quote either. Its words in
+    /// a concurrent report or in the trash only have to go once all nodes have met.
     Erased,
     /// The node has that request, which outlasts the drop of a tenant.
     ErasureRequested,
@@ -129,6 +130,10 @@ pub struct Oracle {
     /// write can have missed the episode's erasure.
     handlers: BTreeMap<usize, Option<usize>>,
     erased: BTreeSet<usize>,
+    /// The episodes of the notes that were moved to the trash, which copies their words.
+    pub trashed: BTreeSet<usize>,
+    /// Whether all nodes have converged, and so have erased the concurrent copies too.
+    pub have_all_met: bool,
 }
 
 impl Oracle {

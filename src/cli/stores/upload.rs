@@ -35,7 +35,7 @@ pub fn refuse_secrets<'a>(
 
 /// Fails if `dumps` would add a secret to the shared memory of `space`. The writes that the memory
 /// has accepted and not erased pass, so that its own backup loads.
-pub fn check_dumps(space: &Space, dumps: &Dumps<'_>, is_restore: bool) -> Result<()> {
+pub fn check_dumps(space: &Space, dumps: &Dumps<'_>) -> Result<()> {
     let refuse = |what, content: Content<'_>| match refused_secret(space, [content])? {
         Some(kind) => Err(Failure::from(format!(
             "{what} appears to contain {kind}, which a shared memory refuses. Nothing was stored. \
@@ -48,9 +48,7 @@ pub fn check_dumps(space: &Space, dumps: &Dumps<'_>, is_restore: bool) -> Result
     for (_, to, _) in dumps.spaces().filter(|(_, to, _)| !existing.contains(*to)) {
         refuse("the name of a space", Content::Text(to.as_str()))?;
     }
-    dumps.visit_new(is_restore, |line| {
-        refuse("a current or removed pattern", Content::Record(line))
-    })
+    dumps.visit_new(|line| refuse("a current or removed pattern", Content::Record(line)))
 }
 
 /// Returns observations in JSON. Fails if they are invalid, if `space` refuses one, or if they are

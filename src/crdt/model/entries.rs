@@ -197,6 +197,21 @@ impl Entries {
         self.0.values().filter_map(|entry| entry.opinion.as_ref())
     }
 
+    /// Returns the entries that have the newest opinion of a replica, without their other parts.
+    #[must_use]
+    pub fn current_opinions(&self) -> Self {
+        let newest = newest_opinions(self.opinions());
+        let current = self.iter().filter_map(|(dot, entry)| {
+            let opinion = entry.opinion.filter(|old| newest[&old.replica] == *old)?;
+            let entry = Entry {
+                opinion: Some(opinion),
+                ..Entry::default()
+            };
+            Some((dot.clone(), entry))
+        });
+        current.collect()
+    }
+
     /// Returns the newest opinion matching `accept`. All matches must have the same author.
     pub fn newest_opinion(&self, accept: impl Fn(&Dot, &Opinion) -> bool) -> Option<&Opinion> {
         let opinions = self

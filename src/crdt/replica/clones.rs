@@ -25,6 +25,11 @@ use crate::model::{
 };
 
 impl<S: Storage + ?Sized> Replica<S> {
+    /// Changes the author of later writes. Unlike a separation, this moves no opinion.
+    pub fn set_author(&mut self, author: Author) {
+        self.author = author;
+    }
+
     /// Whether the event `dot`, which carries an opinion under this replica's id, was written
     /// elsewhere.
     pub(super) fn is_foreign(&self, dot: &Dot) -> bool {

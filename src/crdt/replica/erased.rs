@@ -1,6 +1,8 @@
 //! What a replica needs to know about the erasures of its store.
 
 use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
 
 use crate::model::{Dot, Key, PatternId};
 
@@ -14,12 +16,21 @@ pub struct Erased {
 }
 
 /// The patterns of an [`Erased`].
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub enum ErasedPatterns {
     /// The patterns with these keys. It is not known which of their entries the erasure has seen.
     Keys(BTreeSet<Key>),
-    /// All patterns but those that the function selects. The erasure has seen exactly its events.
-    AllExcept(fn(&PatternId) -> bool),
+    /// The patterns that the function selects. The erasure has seen exactly its events.
+    Selected(Arc<dyn Fn(&PatternId) -> bool + Send + Sync>),
+}
+
+impl fmt::Debug for ErasedPatterns {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Keys(keys) => f.debug_tuple("Keys").field(keys).finish(),
+            Self::Selected(_) => f.debug_tuple("Selected").finish_non_exhaustive(),
+        }
+    }
 }
 
 impl Erased {
@@ -27,7 +38,7 @@ impl Erased {
     pub(super) fn names(&self, key: &Key, id: &PatternId) -> bool {
         match &self.patterns {
             ErasedPatterns::Keys(keys) => keys.contains(key),
-            ErasedPatterns::AllExcept(is_kept) => !is_kept(id),
+            ErasedPatterns::Selected(is_selected) => is_selected(id),
         }
     }
 

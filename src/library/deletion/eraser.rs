@@ -25,6 +25,8 @@ const REVIEW_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const REVIEW_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// After this long, any commit leads to a review, because requests also expire.
 const REVIEW_LIFETIME: Duration = Duration::from_secs(60);
+/// A process that lives this long also looks for copies in the spaces that it has not changed.
+const LONG_RUNNING: Duration = Duration::from_secs(10);
 
 /// A handle to the thread. Dropping it waits for the last review.
 pub struct Eraser {
@@ -136,6 +138,7 @@ impl Eraser {
     pub fn erase_due(&self) -> Result<bool> {
         let mut backoff_until = lock(&self.backoff_until);
         let _cleaning = lock(&self.files.cleaning);
+        self.files.erase_copies();
         let review = Review::of_stored(&mut &self.files.writer)?;
         if !review.is_due() {
             return Ok(review.is_waiting());
@@ -163,6 +166,13 @@ impl Drop for Eraser {
 }
 
 impl Files {
+    /// Comes before a review, because it can add requests. The other requests need not wait for it.
+    fn erase_copies(&self) {
+        if let Err(error) = self.retractor.erase_copies() {
+            tracing::warn!(%error, "cannot remove the copies of erased patterns yet");
+        }
+    }
+
     /// The caller must hold `cleaning`.
     fn carry_out(&self, review: &Review) -> Result<()> {
         // A node that has never had the spaces has nothing to clean up.
@@ -193,6 +203,7 @@ impl Files {
 
         let mut last = lock(&self.cleaning);
         let start = Instant::now();
+        self.erase_copies();
         let changed = self.writer.changed_spaces(&mut last.cursor);
         if let Some((review, began)) = &last.review
             && matches!(environment::now().duration_since(*began), Ok(age) if age < REVIEW_LIFETIME)
@@ -229,10 +240,25 @@ fn backoff(start: Instant, result: &Result<()>) -> Duration {
 
 fn run(files: &Files, signal: &Signal) {
     let mut state = lock(&signal.state);
+    let mut long_running_at = Some(Instant::now() + LONG_RUNNING);
     loop {
+        let is_idle = |state: &mut State| !state.needs_review && !state.is_closing;
+        if let Some(at) = long_running_at {
+            let remaining = at.saturating_duration_since(Instant::now());
+            let waited = signal.changed.wait_timeout_while(state, remaining, is_idle);
+            (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+            if Instant::now() >= at {
+                long_running_at = None;
+                state.needs_review = true;
+                // A search for copies holds its lock across commits, which take this one.
+                drop(state);
+                files.retractor.suspect_all();
+                state = lock(&signal.state);
+            }
+        }
         state = signal
             .changed
-            .wait_while(state, |state| !state.needs_review && !state.is_closing)
+            .wait_while(state, is_idle)
             .unwrap_or_else(PoisonError::into_inner);
         if !std::mem::take(&mut state.needs_review) {
             return;

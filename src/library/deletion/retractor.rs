@@ -1,20 +1,23 @@
 //! Does the writes that follow from a deletion or from the erasure of a space, before a read.
 //!
 //! The writer retracts deleted episodes by itself. What remains is to remove the patterns that this
-//! has emptied, and to undo what engines wrote before an erasure. For a space without either, this
-//! costs one lookup.
+//! has emptied, to undo what engines wrote before the erasure of a space, and to remove the copies
+//! of erased patterns. For a space without deletions and erasures, this costs one lookup.
 //!
-//! A passive read does neither, and takes no lock that is held across a commit. It therefore also
+//! A passive read does none of that, and takes no lock that is held across a commit. It therefore also
 //! works on a full, read-only or stalled disk.
 
+mod copies;
 mod emptied;
 mod sentinels;
 mod space_erasure;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
+use self::copies::Copies;
 use self::emptied::{Emptied, must_disappear};
 use self::sentinels::Sentinels;
 pub use self::space_erasure::{EngineWrites, SpaceErasure};
@@ -24,7 +27,9 @@ use self::space_erasure::{Plan, RecordsVersion};
 use super::continuations::StoredSeries;
 use crate::platform::environment;
 use crate::tombstone::{Erased, space_of, tombstones_of};
-use crate::writer::{PastChange, ReadMode, Result, Writer, lock};
+use crate::writer::{
+    Error, JournalCursor, PastChange, ReadMode, Result, Writer, lock, unless_dropped,
+};
 
 /// How long reads skip the writes after one has failed, for example on a full disk.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -37,6 +42,18 @@ pub struct Retractor {
     erased_spaces: Mutex<BTreeMap<SpaceName, Arc<Watched>>>,
     /// By tombstone space.
     sentinels: Mutex<BTreeMap<SpaceName, Arc<Sentinels>>>,
+    /// The spaces that have not changed after this position of the log count as free of copies. It
+    /// begins as the end of the log.
+    checked_until: AtomicU64,
+    followed: Mutex<Followed>,
+}
+
+/// How far [`Retractor::erase_copies`] has read the changes of all spaces.
+#[derive(Default)]
+struct Followed {
+    cursor: JournalCursor,
+    /// The replicated spaces, by their tombstone space.
+    owners: BTreeMap<SpaceName, SpaceName>,
 }
 
 /// An application's space, its tombstones, or the record of one of its feeds.
@@ -56,12 +73,15 @@ struct Progress {
     /// The state of those records at that time.
     records: RecordsVersion,
     emptied: Emptied,
+    copies: Copies,
     failed_at: Option<SystemTime>,
 }
 
 impl Retractor {
     pub fn new(writer: Writer, is_read_only: bool) -> Self {
         Self {
+            checked_until: writer.end().into(),
+            followed: Mutex::default(),
             writer,
             is_read_only,
             spaces: Mutex::default(),
@@ -79,9 +99,58 @@ impl Retractor {
         let mut progress = lock(&watched.progress);
         let is_recent = |at| (at..at + RETRY_DELAY).contains(&environment::now());
         if !progress.failed_at.is_some_and(is_recent) {
-            let _ = progress.attempt(&watched, &self.writer);
+            let _ = progress.attempt(&watched, &self.writer, self.has_changed(space));
         }
         Ok(())
+    }
+
+    /// Whether a space or its tombstones have changed since the store was opened. Otherwise, the
+    /// process that changed them last has looked for copies, and a short one need not.
+    fn has_changed(&self, space: &SpaceName) -> bool {
+        let checked_until = self.checked_until.load(Ordering::Relaxed);
+        let views = [space, &space_of(space)].map(|space| self.writer.space(space));
+        matches!(views, [Some(first), Some(second)]
+            if first.unchanged_since.max(second.unchanged_since) > checked_until)
+    }
+
+    /// Looks for copies in all spaces from now on, because the last process may have been killed.
+    pub fn suspect_all(&self) {
+        self.checked_until.store(0, Ordering::Relaxed);
+        lock(&self.followed).cursor = JournalCursor::default();
+    }
+
+    /// Removes the copies of erased patterns from the spaces that have changed since the last call.
+    /// Tries every space, and returns the first error.
+    pub fn erase_copies(&self) -> Result<()> {
+        let mut followed = lock(&self.followed);
+        let mut spaces = BTreeSet::new();
+        let changed = self.writer.changed_spaces(&mut followed.cursor);
+        for space in changed.iter().filter(|space| !space.is_local()) {
+            followed.owners.insert(space_of(space), space.clone());
+            spaces.insert(space_of(space));
+        }
+        spaces.extend(changed.into_iter().filter(SpaceName::is_of_removed));
+
+        let erase = |space: &SpaceName| -> Result<()> {
+            if self.has_changed(space)
+                && let Some(watched) = self.watched(space)
+                && watched.sentinels.header(&self.writer)?.has_marks
+            {
+                let copies = &mut lock(&watched.progress).copies;
+                copies.erase(&watched.series, &watched.sentinels, &self.writer)?;
+            }
+            Ok(())
+        };
+        let mut result = Ok(());
+        for tombstones in &spaces {
+            if let Some(space) = followed.owners.get(tombstones) {
+                result = result.and(unless_dropped(erase(space)).map(drop));
+            }
+        }
+        if result.is_err() {
+            followed.cursor = JournalCursor::default();
+        }
+        result
     }
 
     /// Returns `None` if a space can have no pending writes, or if `mode` does not allow them.
@@ -97,7 +166,7 @@ impl Retractor {
             Err(error) if error.is_about_a_drop() || error.is_store_closed() => return Ok(None),
             header => header?,
         };
-        let has_work = header.has_deletions || header.erased_at().is_some();
+        let has_work = header.has_deletions || header.has_marks || header.erased_at().is_some();
         if !(watched.is_main && has_work) && self.writer.check_retracted(space).is_ok() {
             return Ok(None);
         }
@@ -132,7 +201,7 @@ impl Retractor {
     /// every space, even one whose write has just failed, and returns the first error.
     pub fn before_rewrite(&self) -> Result<()> {
         let retract = |space: &SpaceName| match self.load(space, ReadMode::MayWrite)? {
-            Some(watched) => lock(&watched.progress).attempt(&watched, &self.writer),
+            Some(watched) => lock(&watched.progress).attempt(&watched, &self.writer, true),
             None => Ok(()),
         };
         let mut result = Ok(());
@@ -144,7 +213,7 @@ impl Retractor {
     }
 
     /// See [`Maintenance::retract_episodes`](crate::Maintenance::retract_episodes).
-    pub fn delete(&self, space: &SpaceName, episodes: BTreeSet<EpisodeId>) -> Result<()> {
+    pub fn delete_episodes(&self, space: &SpaceName, episodes: BTreeSet<EpisodeId>) -> Result<()> {
         self.writer.delete_episodes(space.clone(), episodes)?;
         self.before_read(space, ReadMode::MayWrite)
     }
@@ -277,9 +346,19 @@ impl Retractor {
 }
 
 impl Progress {
-    /// Like [`Progress::update`], but records a failure, and logs the first of a series.
-    fn attempt(&mut self, watched: &Watched, writer: &Writer) -> Result<()> {
-        match self.update(watched, writer) {
+    /// Like [`Progress::update`], but records a failure, and logs the first of a series. With
+    /// `may_have_copies`, also removes the copies of erased patterns.
+    fn attempt(&mut self, watched: &Watched, writer: &Writer, may_have_copies: bool) -> Result<()> {
+        let mut update = || {
+            self.update(watched, writer)?;
+            let is_replicated = watched.is_main && !watched.space.is_local();
+            if may_have_copies && is_replicated && watched.sentinels.header(writer)?.has_marks {
+                self.copies
+                    .erase(&watched.series, &watched.sentinels, writer)?;
+            }
+            Ok::<_, Error>(())
+        };
+        match update() {
             Ok(()) => self.failed_at = None,
             Err(error) if error.is_about_a_drop() || error.is_store_closed() => {}
             Err(error) => {

@@ -295,6 +295,18 @@ impl StoreDir {
         self.write(|state| *state = State::new(identity))
     }
 
+    /// Persists the replica id and the incarnations of another store, as if this were its copy.
+    pub fn succeed(&self, replica: ReplicaId, incarnations: Vec<Incarnation>) -> Result<()> {
+        let mut new = lock_state(&self.state).clone();
+        new.identity.replica = replica;
+        new.incarnations = incarnations;
+        let new = new.reopened(false)?;
+        Ok(self.write(|state| {
+            state.identity = new.identity;
+            state.incarnations = new.incarnations;
+        })?)
+    }
+
     /// Gives `FORMAT` a new inode, so that an earlier copy of the store is recognized as a copy
     /// even if it is later written over the files in place.
     pub fn outdate_copies(&self) -> io::Result<()> {

@@ -1,6 +1,7 @@
 //! An erasure request and its limits, and the access to a store that carrying it out needs.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use consilience_crdt::model::codec::{digest, encode};
 use consilience_crdt::model::{Change, Digest, Dot, Invalid, Key, PatternId, SpaceName, Versions};
@@ -57,6 +58,15 @@ impl Erasure {
     /// The digest by which the events of a request refer to their space.
     pub fn space_digest(space: &SpaceName) -> Digest {
         digest(space.as_str().as_bytes())
+    }
+
+    /// Adds the latest event of each actor that has written to a space between two versions.
+    pub fn add_events(&mut self, space: &SpaceName, before: &Versions, after: &Versions) {
+        let name = Self::space_digest(space);
+        let latest = after.dots.iter();
+        let advanced = latest.filter(|(actor, counter)| **counter > before.get(actor));
+        self.events
+            .extend(advanced.map(|(&actor, &counter)| (name, Dot { actor, counter })));
     }
 
     /// Whether the patterns may belong to the space with this digest.
@@ -116,20 +126,26 @@ impl Erasure {
     }
 
     /// Returns what a repair of `space` must not restore, or `None` if this request names nothing
-    /// there. A request for the history of a space names no pattern.
-    pub fn erased_in(&self, space: &SpaceName) -> Option<Erased> {
+    /// there. A request for the history of a space names no pattern, and stands for the `facts`.
+    pub fn erased_in(
+        &self,
+        space: &SpaceName,
+        facts: impl FnOnce() -> ErasedPatterns,
+    ) -> Option<Erased> {
         let name = Self::space_digest(space);
         if !self.concerns(name) {
             return None;
         }
 
-        let patterns = if !self.is_whole() {
+        let patterns = if self.is_anonymous_in(space) {
+            facts()
+        } else if !self.is_whole() {
             ErasedPatterns::Keys(self.keys.iter().copied().collect())
         } else if space.is_of_removed() {
             // The record of the erasure itself is among these.
-            ErasedPatterns::AllExcept(is_sentinel)
+            ErasedPatterns::Selected(Arc::new(|id| !is_sentinel(id)))
         } else {
-            ErasedPatterns::AllExcept(|_| false)
+            ErasedPatterns::Selected(Arc::new(|_| true))
         };
         let events = self.events.iter().filter(|(named, _)| *named == name);
         let events = events.map(|(_, dot)| dot.clone()).collect();
@@ -137,7 +153,7 @@ impl Erasure {
     }
 
     /// Whether this request erases patterns of `space` without naming them, as that of a fact does.
-    pub fn is_anonymous_in(&self, space: &SpaceName) -> bool {
+    pub(crate) fn is_anonymous_in(&self, space: &SpaceName) -> bool {
         self.keys == [ALL_PATTERNS] && self.concerns(Self::space_digest(space))
     }
 
@@ -161,39 +177,6 @@ impl Erasure {
 
     pub(super) fn is_expired(&self, now: u64) -> bool {
         now.saturating_sub(self.at) > RETENTION_SECS
-    }
-}
-
-/// The spaces that a set of requests names.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ErasedSpaces {
-    named: BTreeSet<Digest>,
-    whole: BTreeSet<Digest>,
-}
-
-impl ErasedSpaces {
-    /// Collects the spaces of these requests.
-    pub fn of(requests: &[Erasure]) -> Self {
-        let mut spaces = Self::default();
-        for request in requests {
-            spaces
-                .named
-                .extend(request.events.iter().map(|(space, _)| space));
-            if request.is_whole() {
-                spaces.whole.extend(&request.keys);
-            }
-        }
-        spaces
-    }
-
-    /// Whether a request depends on events of this space.
-    pub fn contains(&self, space: &SpaceName) -> bool {
-        self.named.contains(&Erasure::space_digest(space))
-    }
-
-    /// Whether a request is for everything that this space has held.
-    pub fn contains_whole(&self, space: &SpaceName) -> bool {
-        self.whole.contains(&Erasure::space_digest(space))
     }
 }
 

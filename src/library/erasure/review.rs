@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::request::{Erasure, ErasureIo, RETENTION_SECS, WHOLE_SPACE};
 use super::standings::{Requests, Standings};
 use super::stored::{Episodes, Held, cite, read_held, space, values, write};
-use super::whole;
+use super::{records, whole};
 
 /// Prefix of the mark that holds the stamp of a completed request.
 const STAMP: &str = "stamp-";
@@ -223,8 +223,9 @@ impl Review {
         let due: Vec<Erasure> = due.map(|request| request.held.erasure.clone()).collect();
         let mut found = BTreeSet::new();
         if !due.is_empty() {
+            let had_records = records::remove_marked(io, &due)?;
             found = find_traces(io, &due)?;
-            let needed = if found.is_empty() {
+            let needed = if found.is_empty() && !had_records {
                 Cleanup::PurgeDerived
             } else {
                 Cleanup::RewriteLog

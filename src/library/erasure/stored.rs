@@ -47,6 +47,12 @@ pub fn add<I: ErasureIo>(io: &mut I, new: &[Erasure]) -> Result<(), I::Error> {
     write(io, &space(), changes)
 }
 
+/// Plans the changes that store the requests which this node has just made.
+pub fn plan_new(requests: &[Erasure]) -> Result<Vec<Change>, Invalid> {
+    let now = requests.iter().map(|request| request.at).max();
+    plan_additions(&BTreeMap::new(), requests, now.unwrap_or(0))
+}
+
 /// Plans the changes for [`add`].
 ///
 /// Nodes can disagree on the time of a request. If it has expired only here, it takes the later

@@ -10,6 +10,7 @@ use super::folder::{FileInfo, Folder, Name, Scan, SharedFile};
 use super::outcome::Exchanged;
 use super::protocol::{Erasures, ExchangeIo, Header, Kind, exchange};
 use crate::store::{self, Space, Store};
+use crate::transfer::selection::LoadMode;
 use crate::writer::{Error, ErrorKind, Result};
 
 /// The maximum size of one batch of events in a file, in bytes.
@@ -195,8 +196,11 @@ impl SharedSpace<'_> {
     fn apply(&self, file: &SharedFile) -> Result<BatchOutcome> {
         let mut content = self.folder.open(file)?;
         if file.header.kind == Kind::Snapshot {
-            let loaded = self.store.load(&mut content, Some(self.space.name()));
-            return loaded.map(|_| BatchOutcome::All);
+            let name = Some(self.space.name());
+            self.store
+                .read_dumps(&mut content, name, LoadMode::Sync)?
+                .store()?;
+            return Ok(BatchOutcome::All);
         }
 
         let mut outcome = BatchOutcome::All;

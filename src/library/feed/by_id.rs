@@ -81,6 +81,12 @@ impl Run<'_> {
             return Ok(previous.as_ref().map(Delta::undo));
         }
 
+        // An erasure has removed the record, without which the pattern would look new.
+        let marks = self.state.tombstones.erased().marks();
+        if previous.is_none() && new.episodes.is_empty() && marks.names(&id) {
+            return Ok(None);
+        }
+
         cited.retain(|episode| new.episodes.contains(episode));
         let count = u32::try_from(cited.len()).unwrap_or(u32::MAX);
         let weight = *new.weight.get_or_insert(count);

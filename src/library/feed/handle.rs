@@ -100,14 +100,10 @@ impl Feed {
 
     /// Creates the missing spaces, and converts the records that list events as episodes.
     fn create_spaces(&self) -> Result<()> {
-        let Spaces {
-            patterns,
-            reported,
-            tombstones,
-        } = &self.spaces;
-        for space in [patterns, reported, tombstones] {
+        for space in [&self.spaces.patterns, &self.spaces.reported] {
             space.store.space(&space.name)?;
         }
+        self.spaces.patterns.trash().create()?;
         self.spaces.convert_event_episodes()
     }
 

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use consilience_crdt::model::codec::{encode, encode_fields};
 use consilience_crdt::model::{
-    Change, Digest, Dot, EpisodeId, Hash4, Key, Metadata, Pattern, PatternId, ReplicaId, SpaceName,
-    Text, Versions,
+    Digest, Dot, EpisodeId, Hash4, Key, Metadata, Pattern, PatternId, ReplicaId, SpaceName, Text,
+    Versions,
 };
 use consilience_crdt::replica::{
     BatchOutcome, Client, Next, Position, Response, State, VersionRow,
@@ -34,9 +34,10 @@ use crate::deletion::{self, EngineWrites, Shows, SpaceErasure};
 use crate::erasure::{self, Erasure, Progress, Review};
 use crate::search::{PatternSelection, SearchHit};
 use crate::storage::Detail;
+use crate::tombstone::NewMark;
 use crate::writer::{
-    Changes, CitationQuery, Cursor, Damage, DumpChanges, DumpStart, Latencies, Loss, Page,
-    PastChange, ReadMode, Reported, Result, Writes,
+    Changes, CitationQuery, Cursor, Damage, DumpChanges, DumpStart, Keep, Latencies, Loss, Page,
+    PastChange, ReadMode, Removed, Reported, Result, Writes,
 };
 
 /// The version of the encoding of all calls and results. A test in `calls/encoding.rs` fails if
@@ -268,13 +269,9 @@ calls! {
     /// Executes the pending erasure requests of other nodes.
     erase_due = EraseDue -> bool, Write, LONG, encode, Nothing => local.eraser.erase_due()?;
     /// Removes patterns and keeps their content in tombstones. The string names who removed them.
-    forget = Forget(space: SpaceName, ids: Vec<PatternId>, by: String)
+    forget = Forget(space: SpaceName, removals: Writes, by: String)
         -> usize, Write, LONG, encode, Nothing
-        => {
-            let removals: Vec<_> = ids.iter().map(|id| (Change::Remove(id.clone()), 0)).collect();
-            local.record_survivors(&space, &removals)?;
-            writer.forget(space, ids, by)?
-        };
+        => local.remove(space, removals, Keep::Content(by))?[0];
     /// Erases patterns that have just been removed. Returns whether the store may have peers.
     erase_now = EraseNow(request: Erasure) -> bool, Write, LONG, encode, Nothing
         => local.erase(request)?;
@@ -315,10 +312,7 @@ calls! {
     /// Writes removals that no evidence undoes.
     remove_forever = RemoveForever(space: SpaceName, removals: Writes)
         -> usize, Write, LONG, encode, Nothing
-        => {
-            local.record_survivors(&space, &removals)?;
-            writer.remove_forever(space, removals)?
-        };
+        => local.remove(space, removals, Keep::Forever)?[1];
     /// Drops a space without waiting for another node.
     force_drop = ForceDrop(space: SpaceName) -> (), Write, LONG, encode, Nothing
         => writer.force_drop(space)?;
@@ -348,7 +342,7 @@ calls! {
     /// Deletes episodes from a whole space, for good.
     retract_episodes = RetractEpisodes(space: SpaceName, episodes: BTreeSet<EpisodeId>)
         -> (), Write, LONG, encode, Nothing
-        => local.retractor.delete(&space, episodes)?;
+        => local.retractor.delete_episodes(&space, episodes)?;
     /// Returns the latest erasure of a whole space.
     space_erasure = SpaceErasure(space: SpaceName)
         -> Option<SpaceErasure>, Read, LONG, encode, Nothing
@@ -377,12 +371,13 @@ calls! {
     dump_changes = DumpChanges(space: SpaceName, start: DumpStart, of: Arc<BTreeMap<Key, Digest>>)
         -> DumpChanges, Read, LONG, encode, state(space)
         => writer.dump_changes(&space, start, of)?;
-    /// Removes patterns from the space and then from its tombstones, in one commit.
-    remove_with_tombstones = RemoveWithTombstones(space: SpaceName, removals: Writes)
-        -> [usize; 2], Write, LONG, encode, Nothing
+    /// Removes patterns from the space and then from its tombstones, and completes their mark.
+    remove_with_tombstones
+        = RemoveWithTombstones(space: SpaceName, removals: Writes, mark: Option<NewMark>)
+        -> Removed, Write, LONG, encode, Nothing
         => {
-            local.record_survivors(&space, &removals)?;
-            writer.remove_with_tombstones(space, removals)?
+            let erased = local.erased(&space)?;
+            local.remove(space, removals, Keep::Nothing(mark.map(|mark| (mark, erased))))?
         };
     /// Replaces the texts of a pattern with several that conflict.
     set_texts = SetTexts(space: SpaceName, id: PatternId, texts: Vec<Text>)
@@ -390,7 +385,21 @@ calls! {
         => writer.set_texts(space, id, texts)?;
     stray_files = StrayFiles -> Vec<String>, Read, SHORT, encode, Nothing
         => writer.stray_files();
-    /// Writes again the states that the space has just merged.
-    reissue = Reissue(space: SpaceName, states: Arc<Vec<State>>) -> (), Write, LONG, encode, Nothing
-        => writer.reissue(space, states)?;
+    /// Begins or extends the mark of an erasure. Returns whether removals leave tombstones.
+    mark = Mark(space: SpaceName, mark: NewMark, ids: Vec<PatternId>)
+        -> bool, Write, LONG, encode, Nothing
+        => {
+            let erased = local.erased(&space)?;
+            writer.mark(space, mark, ids, erased)?
+        };
+    /// Makes later removals leave tombstones.
+    track_removals = TrackRemovals(space: SpaceName) -> (), Control, LONG, encode, Nothing
+        => local.track_removals(space)?;
+    /// Writes patterns back from the trash, with the opinions that their tombstones keep.
+    undo_removal = UndoRemoval(space: SpaceName, changes: Writes, states: Vec<State>)
+        -> (), Write, LONG, encode, Nothing
+        => writer.undo_removal(space, changes, states)?;
+    /// Lets a new store continue as the one that has written a backup.
+    succeed = Succeed(predecessor: Incarnations) -> (), Write, LONG, encode, Nothing
+        => local.succeed(predecessor)?;
 }

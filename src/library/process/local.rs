@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
-use consilience_crdt::model::{Change, ReplicaId, SpaceName};
+use consilience_crdt::model::{Change, PatternId, ReplicaId, SpaceName};
 
 use super::network::{Network, NetworkCall, no_network};
 use super::request::{Effect, decode};
@@ -23,7 +23,11 @@ use crate::keys::{
 use crate::search::Search;
 use crate::spaces::SavedSpaces;
 use crate::storage::{Files, LogDirectory, MemoryIndex, TemporaryFiles};
-use crate::writer::{Erasure, Error, ErrorKind, Identity, IndexSource, Own, Result, Writer, lock};
+use crate::tombstone::{Erased, UNTRACKED, space_of};
+use crate::writer::{
+    Erasure, Error, ErrorKind, Identity, IndexSource, Keep, Own, Removed, Result, SpaceReplica,
+    Writer, Writes, lock,
+};
 
 /// The settings of a network that starts with the first invitation or join, if not before.
 pub trait PreparedNetwork: Send + Sync {
@@ -253,6 +257,31 @@ impl Local {
         Ok(())
     }
 
+    /// Takes over the replica id and the incarnations of the store that has written a backup, and
+    /// begins a new incarnation, as a copy of its directory would. Does nothing if this store has
+    /// an identity of its own: events, a replica name or a cluster key.
+    pub fn succeed(&self, predecessor: Incarnations) -> Result<()> {
+        let Some(store_dir) = &self.store_dir else {
+            return Ok(());
+        };
+        let old = self.writer.identity();
+        let is_empty = |_: &SpaceName, replica: &SpaceReplica| Ok(replica.versions().is_empty());
+        if old.replica.is_named()
+            || self.network().is_some()
+            || Keyring::of(self.folder()).stored_key()?.is_some()
+            || self
+                .writer
+                .inspect_each(self.spaces(), is_empty)?
+                .contains(&false)
+        {
+            return Ok(());
+        }
+
+        store_dir.succeed(predecessor.replica, predecessor.starts)?;
+        self.writer
+            .set_identity(store_dir.identity(), self.incarnation_start())
+    }
+
     /// The id that was passed to [`Local::take_name`]. The store may have yielded it since.
     #[cfg(feature = "net")]
     pub fn named_replica(&self) -> Option<ReplicaId> {
@@ -313,6 +342,34 @@ impl Local {
         let prepared = lock(&self.prepared_network).clone();
         let has_peers = prepared.is_some_and(|network| network.has_peers());
         Ok(self.network().is_some() || has_peers || self.folder().is_some_and(is_member))
+    }
+
+    /// Removes patterns, and leaves in their tombstones what `keep` says.
+    pub fn remove(&self, space: SpaceName, removals: Writes, keep: Keep) -> Result<Removed> {
+        self.record_survivors(&space, &removals)?;
+        self.writer.remove(space, removals, keep)
+    }
+
+    /// Makes later removals from a space leave tombstones. Writes nothing if they do already.
+    pub fn track_removals(&self, space: SpaceName) -> Result<()> {
+        let tombstones = space_of(&space);
+        self.create_space(&tombstones)?;
+        let flag = self
+            .writer
+            .get_readable(&tombstones, &PatternId::new(UNTRACKED)?)?;
+        if flag.is_none() || self.check_writable().is_err() {
+            return Ok(());
+        }
+        self.writer.track_removals(space)
+    }
+
+    /// The sentinels of a space, which need not have tombstones.
+    pub fn erased(&self, space: &SpaceName) -> Result<Arc<Erased>> {
+        let tombstones = space_of(space);
+        match self.writer.space(&tombstones) {
+            Some(_) => self.retractor.erased(&tombstones),
+            None => Ok(Arc::default()),
+        }
     }
 
     /// Records the patterns that survive these `changes`, which are about to be written.

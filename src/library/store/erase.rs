@@ -8,7 +8,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use consilience_crdt::model::codec::key;
-use consilience_crdt::model::{Change, Digest, Dot, EpisodeId, PatternId, SpaceName};
+use consilience_crdt::model::{self, Change, EpisodeId, PatternId, SpaceName};
 
 use super::handle::Store;
 use super::space::{Space, parse_ids, timestamped};
@@ -17,8 +17,8 @@ use crate::erasure::{ALL_PATTERNS, Erasure, PATTERNS_MAX, REMOVAL_BATCH};
 use crate::platform::environment;
 use crate::process::ErasedNode;
 use crate::process::{Call, NetworkCall};
-use crate::tombstone::{Erased, ErasedHeader, SharedEpisodes, is_sentinel};
-use crate::writer::{Error, ErrorKind, Result, milliseconds, random};
+use crate::tombstone::{Erased, ErasedHeader, Extent, NewMark, SharedEpisodes, is_sentinel};
+use crate::writer::{Error, ErrorKind, Removed, Result, milliseconds, random};
 
 /// How often [`Space::erase`] polls for nodes that have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -26,15 +26,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const DIAL_TIME: Duration = Duration::from_secs(1);
 /// How often [`Space::erase_all`] starts, if writes keep arriving.
 const ATTEMPTS_MAX: usize = 3;
-
-/// The scope of an erasure.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Extent {
-    /// The named patterns.
-    Patterns,
-    /// The named patterns, and whatever was removed from any pattern of the space.
-    WholeHistory,
-}
 
 /// Methods for passing erase requests to other nodes over a custom transport.
 #[doc(hidden)]
@@ -74,13 +65,14 @@ impl Space {
     /// replicated. On a copy that has not been [released](crate::Cluster::release), the call fails
     /// and changes nothing.
     ///
-    /// If another node wrote to a pattern concurrently with the removal, the pattern reappears with
-    /// that write and the call returns immediately; check with [`Space::get`]. The state that a
-    /// [`Feed`](crate::Feed) keeps about a pattern is not erased, and neither are backups.
+    /// If another node wrote to a pattern manually and concurrently with the removal, the pattern
+    /// reappears with that write and the call returns immediately; check with [`Space::get`].
+    /// Backups are not erased, but a [restore](Store::restore) leaves the patterns out.
     ///
-    /// A space that has had a feed keeps salted hashes of the patterns' ids and episodes, and feeds
-    /// never add those episodes to a pattern again. Other episodes can still rebuild the meaning:
-    /// see [`Trash::remove_forever`](crate::Trash::remove_forever), which an erasure ends.
+    /// The space keeps salted hashes of the patterns' ids for good. If it has had a feed, it also
+    /// keeps those of their episodes, which engines never add to a pattern again. Other episodes
+    /// can still rebuild the meaning: see [`Trash::remove_forever`](crate::Trash::remove_forever),
+    /// which an erasure ends.
     pub fn erase<P: AsRef<str>>(
         &self,
         patterns: impl IntoIterator<Item = P>,
@@ -106,7 +98,7 @@ impl Space {
         timeout: Duration,
     ) -> Result<Vec<ErasedNode>> {
         let ids = self.with_continuations(parse_ids(patterns)?)?;
-        self.erase_extent(&ids, Extent::WholeHistory, timeout)
+        self.erase_extent(&ids, Extent::History, timeout)
     }
 
     /// See [`Maintenance::erase_space`](crate::Maintenance::erase_space).
@@ -130,9 +122,7 @@ impl Space {
                 Erasure::keys_for_whole(&self.name, versions.iter().map(|(_, each)| &each.0));
             let mut erasure = Erasure::new(keys)?;
             for (space, versions) in &versions {
-                erasure
-                    .events
-                    .extend(events_between(space, &Versions::default(), versions));
+                erasure.add_events(space, &model::Versions::default(), &versions.0);
             }
             let requests = self.submit(erasure)?;
 
@@ -155,13 +145,14 @@ impl Space {
 
     /// Removes all patterns and tombstones.
     fn remove_everything(&self) -> Result<()> {
-        // The erasure also binds the engines that have yet to make their first report.
+        let (mark, _) = self.begin_mark(&BTreeSet::new(), Extent::Space)?;
         let tombstones = self.tombstone_space();
         tombstones.call(Call::create_space)?;
 
         let mut ids = BTreeSet::from_iter(self.inspect().ids()?);
         let removed = tombstones.inspect().ids()?;
         ids.extend(removed.into_iter().filter(|id| !is_sentinel(id)));
+        // The erasure also binds the engines that have yet to make their first report.
         self.record_erased_episodes(&ids)?;
 
         // The time also covers the episodes that no pattern and no tombstone has recorded.
@@ -169,7 +160,40 @@ impl Space {
         let updates = header.erase_space(milliseconds(environment::now()))?;
         tombstones.change_all(timestamped(updates))?;
 
-        self.remove_with_tombstones(&ids, REMOVAL_BATCH).map(drop)
+        self.remove_with_tombstones(&ids, REMOVAL_BATCH, None)?;
+        self.complete_mark(mark)
+    }
+
+    /// Begins the mark of an erasure. Returns the value that completes it, and whether the space
+    /// tracks removals. The store's own spaces get no marks.
+    fn begin_mark(
+        &self,
+        ids: &BTreeSet<PatternId>,
+        extent: Extent,
+    ) -> Result<(Option<NewMark>, bool)> {
+        if self.name.is_internal() {
+            return Ok((None, false));
+        }
+        let mut mark = NewMark {
+            nonce: random()?,
+            extent,
+            is_complete: false,
+        };
+        // The removals add any further ids.
+        let ids = ids.iter().take(PATTERNS_MAX).cloned().collect();
+        let is_tracked = self.call(|space| Call::mark(space, mark, ids))?;
+        mark.is_complete = true;
+        Ok((Some(mark), is_tracked))
+    }
+
+    /// Completes a mark that no removal has completed.
+    fn complete_mark(&self, mark: Option<NewMark>) -> Result<()> {
+        match mark {
+            Some(mark) => self
+                .call(|space| Call::mark(space, mark, Vec::new()))
+                .map(drop),
+            None => Ok(()),
+        }
     }
 
     /// Removes patterns and their tombstones, and counts both. Each batch is one commit, so an
@@ -178,11 +202,12 @@ impl Space {
         &self,
         ids: &BTreeSet<PatternId>,
         batch: usize,
-    ) -> Result<[usize; 2]> {
+        mark: Option<NewMark>,
+    ) -> Result<Removed> {
         let mut totals = [0; 2];
         for ids in Vec::from_iter(ids).chunks(batch) {
             let removals = timestamped(ids.iter().copied().cloned().map(Change::Remove));
-            let counts = self.call(|space| Call::remove_with_tombstones(space, removals))?;
+            let counts = self.call(|space| Call::remove_with_tombstones(space, removals, mark))?;
             totals = [totals[0] + counts[0], totals[1] + counts[1]];
         }
         Ok(totals)
@@ -211,9 +236,15 @@ impl Space {
             return Err(Error::new(ErrorKind::Invalid, message));
         }
 
-        self.record_erased_episodes(ids)?;
-        let mut erasure = self.remove_to_erase(ids, extent)?;
-        if extent == Extent::WholeHistory {
+        let (mark, is_tracked) = self.begin_mark(ids, extent)?;
+        if is_tracked {
+            self.record_erased_episodes(ids)?;
+        }
+        if ids.is_empty() {
+            self.complete_mark(mark)?;
+        }
+        let mut erasure = self.remove_to_erase(ids, extent, mark)?;
+        if extent == Extent::History {
             erasure.keys = vec![ALL_PATTERNS];
         }
 
@@ -276,12 +307,9 @@ impl Space {
         }
     }
 
-    /// Keeps feeds from storing the episodes of these patterns and of their tombstones again. A
-    /// space without tombstones has never had a feed.
+    /// Keeps feeds from storing the episodes of these patterns and of their tombstones again.
     fn record_erased_episodes(&self, ids: &BTreeSet<PatternId>) -> Result<()> {
-        let Some(tombstones) = self.replication().tombstones()? else {
-            return Ok(());
-        };
+        let tombstones = self.tombstone_space();
         let index = self.tombstone_index()?;
         let mut episodes = BTreeSet::new();
         let mut with_erased_embedding = Vec::new();
@@ -351,11 +379,16 @@ impl Space {
     }
 
     /// Removes patterns and their tombstones. Returns a request with their keys and those events.
-    fn remove_to_erase(&self, ids: &BTreeSet<PatternId>, extent: Extent) -> Result<Erasure> {
+    fn remove_to_erase(
+        &self,
+        ids: &BTreeSet<PatternId>,
+        extent: Extent,
+        mark: Option<NewMark>,
+    ) -> Result<Erasure> {
         let mut earlier = self.versions_with_tombstones()?.into_iter();
         // A feed may have started a continuation since `ids` were listed.
         let current = self.with_continuations(ids.clone())?;
-        let counts = self.remove_with_tombstones(&current, PATTERNS_MAX)?;
+        let counts = self.remove_with_tombstones(&current, PATTERNS_MAX, mark)?;
 
         let mut erasure = Erasure::new(Vec::new())?;
         for ((space, after), removed) in self.versions_with_tombstones()?.into_iter().zip(counts) {
@@ -365,9 +398,7 @@ impl Space {
                 // on this node's whole version vector.
                 _ => Versions::default(),
             };
-            erasure
-                .events
-                .extend(events_between(&space, &before, &after));
+            erasure.add_events(&space, &before.0, &after.0);
             erasure
                 .keys
                 .extend(ids.iter().map(|id| key(space.as_str(), id)));
@@ -418,14 +449,4 @@ impl Space {
         }
         Ok(false)
     }
-}
-
-/// Returns the latest event of each actor that has written to a space between two versions.
-fn events_between(space: &SpaceName, before: &Versions, after: &Versions) -> Vec<(Digest, Dot)> {
-    let name = Erasure::space_digest(space);
-    let latest = after.0.dots.iter();
-    let advanced = latest.filter(|(actor, counter)| **counter > before.0.get(actor));
-    advanced
-        .map(|(&actor, &counter)| (name, Dot { actor, counter }))
-        .collect()
 }

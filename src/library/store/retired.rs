@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use consilience_crdt::model::PatternId;
+use consilience_crdt::model::{EpisodeId, PatternId};
 
 use super::space::{Space, parse_ids, timestamped};
 use super::trash::Trash;
-use crate::tombstone::{RetiredHeader, space_of};
+use crate::tombstone::RetiredHeader;
 use crate::writer::{ErrorKind, Result, random};
 
 /// The most ids per write, which must fit into one call to another process.
@@ -32,7 +32,7 @@ impl Trash<'_> {
     pub fn retire(&self, ids: impl IntoIterator<Item = impl AsRef<str>>) -> Result<()> {
         let ids: BTreeSet<PatternId> = parse_ids(ids)?;
         // Damage must not prevent a deletion. At worst, an id is recorded twice.
-        let read = |id: &str| match self.space.tombstone(id) {
+        let read = |id: &str| match markers(self.space, id) {
             Err(error) if error.kind() == ErrorKind::Damaged => Ok(None),
             sentinel => sentinel,
         };
@@ -46,7 +46,8 @@ impl Trash<'_> {
                 }
             }
             if !new.is_empty() {
-                let tombstones = self.space.store.space(space_of(&self.space.name))?;
+                self.create()?;
+                let tombstones = self.space.tombstone_space();
                 tombstones.change_all(timestamped(header.updates(&new, random()?)?))?;
             }
         }
@@ -66,7 +67,7 @@ impl Retired {
     /// that would hold it is unreadable.
     pub fn contains(&self, id: &str) -> Result<bool> {
         self.header()?
-            .contains(id, |bucket| self.space.tombstone(bucket))
+            .contains(id, |bucket| markers(&self.space, bucket))
     }
 
     /// Returns a number that changes whenever the set grows, and is 0 while the set is empty. Nodes
@@ -76,8 +77,10 @@ impl Retired {
     }
 
     fn header(&self) -> Result<RetiredHeader> {
-        self.space
-            .tombstone(RetiredHeader::ID)
-            .map(RetiredHeader::read)
+        markers(&self.space, RetiredHeader::ID).map(RetiredHeader::read)
     }
+}
+
+fn markers(space: &Space, sentinel: &str) -> Result<Option<BTreeSet<EpisodeId>>> {
+    Ok(space.tombstone(sentinel)?.map(|sentinel| sentinel.episodes))
 }

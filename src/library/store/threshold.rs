@@ -4,7 +4,7 @@ use consilience_crdt::model::PatternId;
 
 use super::inspector::Inspector;
 use super::space::timestamped;
-use crate::tombstone::{THRESHOLD_SETTING, Threshold, space_of};
+use crate::tombstone::{THRESHOLD_SETTING, Threshold};
 use crate::writer::{Error, ErrorKind, Result, random};
 
 impl Inspector<'_> {
@@ -52,7 +52,8 @@ impl Inspector<'_> {
     /// Writes one of the [`Threshold::SETTINGS`].
     pub(crate) fn write_threshold(&self, setting: &str, threshold: Threshold) -> Result<()> {
         let id = PatternId::new(setting)?;
-        let tombstones = self.space.store.space(space_of(&self.space.name))?;
+        self.space.trash().create()?;
+        let tombstones = self.space.tombstone_space();
         let changes = threshold.write(&id, tombstones.get(&id)?.as_ref(), random()?);
         tombstones.change_all(timestamped(changes)).map(drop)
     }

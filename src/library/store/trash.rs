@@ -19,7 +19,7 @@ use super::space::{Space, parse_ids, timestamped};
 use crate::platform::environment;
 use crate::process::Call;
 use crate::tombstone::{
-    Tombstone, TombstoneIndex, has_lost_text, keeps_content, real_embedding, real_label,
+    Tombstone, TombstoneIndex, has_lost_text, keeps_content, keeps_mean, real_embedding, real_label,
 };
 use crate::writer::{Error, ErrorKind, Result, milliseconds};
 
@@ -104,7 +104,7 @@ impl Trash<'_> {
     /// Creates the trash unless it exists, so that later removals are [tracked](Self::was_removed).
     /// [`put`](Self::put) does this too.
     pub fn create(&self) -> Result<()> {
-        self.space.tombstone_space().call(Call::create_space)
+        self.space.call(Call::track_removals)
     }
 
     /// Removes patterns so that [`restore`](Self::restore) can undo it, and returns how many of
@@ -121,8 +121,9 @@ impl Trash<'_> {
         self.check_capacity(&ids)?;
 
         let ids = self.space.with_continuations(ids)?;
+        let removals = timestamped(ids.into_iter().map(Change::Remove));
         self.space
-            .call(|space| Call::forget(space, ids.into_iter().collect(), by.into()))
+            .call(|space| Call::forget(space, removals, by.into()))
     }
 
     /// Removes patterns, and keeps feeds from storing their meaning again, whatever evidence
@@ -381,8 +382,9 @@ impl Trash<'_> {
     /// Restores a pattern that is in the trash or suppressed, on all nodes, with its old and new
     /// episodes. Returns `false` if there is no such pattern.
     ///
-    /// The pattern counts as observed now by this node, and engines can add to it again. Text that
-    /// was deleted more than 90 days ago is never restored.
+    /// Its description counts as written now by this node, and engines can add to it again. Each
+    /// node's confidence returns as it was. Text that was deleted more than 90 days ago is never
+    /// restored.
     ///
     /// If nodes had written conflicting texts, all of them are restored, and are in conflict again.
     pub fn restore(&self, pattern: impl AsRef<str>) -> Result<bool> {
@@ -413,17 +415,12 @@ impl Trash<'_> {
             if restored.text.is_none() || tombstone.other_texts.is_empty() {
                 observations.push(restored);
             } else {
-                conflicts.push((restored, tombstone.other_texts));
+                conflicts.push(self.with_conflict(restored, &tombstone.other_texts)?);
             }
         }
-        // Only the first pattern of a series has texts. It comes last, so that a crash in between
-        // leaves it in the trash.
-        if !observations.is_empty() {
-            self.space.observe_all(observations)?;
-        }
-        for (restored, other_texts) in conflicts {
-            self.restore_conflict(restored, &other_texts)?;
-        }
+        let changes = Observation::into_changes(observations)?.into();
+        self.space
+            .call(|space| Call::undo_removal(space, changes, conflicts))?;
         Ok(true)
     }
 
@@ -449,7 +446,10 @@ impl Trash<'_> {
         let mut label = real_label(tombstone);
         let mut embedding = real_embedding(tombstone);
         let mut metadata = tombstone.metadata.as_ref();
-        let mut opinion = (tombstone.confidence, tombstone.strength);
+        let mut opinion = (None, None);
+        if keeps_mean(tombstone) {
+            opinion = (tombstone.confidence, tombstone.strength);
+        }
         // If a concurrent write has recreated the pattern, its content is newer, so keep it. That
         // does not apply to what engines wrote without knowing of the removal.
         if let Some(stored) = &stored {
@@ -483,10 +483,10 @@ impl Trash<'_> {
         Ok(restored)
     }
 
-    /// Writes `restored` and the texts that conflict with it atomically. An observation replaces
-    /// all texts, so they are restored like a backup, which adds the parts that a pattern is
-    /// missing.
-    fn restore_conflict(&self, restored: Observation, other_texts: &[Text]) -> Result<()> {
+    /// Returns the state that has `restored` and the texts that conflict with it. An observation
+    /// replaces all texts, so they are restored like a backup, which adds the parts that a pattern
+    /// is missing.
+    fn with_conflict(&self, restored: Observation, other_texts: &[Text]) -> Result<State> {
         let mut restored = restored.validate()?;
         let id = restored.pattern.clone();
         if let Some(hidden) = self.space.get(&id)?
@@ -518,14 +518,11 @@ impl Trash<'_> {
             entries.push((Dot { actor, counter }, plan.writes));
             contents.extend(plan.contents);
         }
-        let state = State {
+        Ok(State {
             pattern: id,
             entries: entries.into_iter().collect(),
             contents,
-        };
-        self.space
-            .call(|space| Call::restore(space, vec![state].into()))?;
-        Ok(())
+        })
     }
 }
 

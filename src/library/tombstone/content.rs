@@ -1,5 +1,5 @@
 //! The content that a tombstone holds: the embedding of the removed pattern and, after
-//! [`Trash::put`](crate::Trash::put), its label, texts and metadata.
+//! [`Trash::put`](crate::Trash::put), its label, texts, metadata and each node's opinion.
 //!
 //! The kept content lasts until the pattern is written again, or until it expires after 90 days.
 //!
@@ -12,7 +12,7 @@ use std::ops::Bound;
 
 use consilience_crdt::model::{
     Change, DescriptionParts, Embedding, Entries, EpisodeId, Invalid, Label, NewDescription,
-    Observation, Pattern, PatternId, Planned, Ratio, Summary,
+    Observation, Pattern, PatternId, Planned,
 };
 
 use super::marker::{Family, KEPT_PREFIX, Marker, to_episodes};
@@ -25,6 +25,28 @@ pub(super) const UPDATE_SIZE: usize = 8190;
 /// Placeholder label of a tombstone that has no real one. A description in format 1 needs a
 /// label beside its embedding.
 const PLACEHOLDER_LABEL: &str = "removed";
+
+/// The weight of the kept description. Some stored tombstones keep only the mean of the opinions,
+/// as one opinion with this weight.
+const KEPT_WEIGHT: u32 = u32::MAX;
+
+/// Whether a tombstone keeps the mean of its pattern's opinions in place of the opinions.
+pub fn keeps_mean(tombstone: &Pattern) -> bool {
+    let mut opinions = tombstone.sources.opinions.iter();
+    opinions.any(|opinion| opinion.weight == KEPT_WEIGHT)
+}
+
+/// Returns the opinions that a tombstone with these `entries` keeps at `now`, in milliseconds since
+/// the Unix epoch. There are none if it [keeps their mean](keeps_mean).
+pub fn kept_opinions(entries: &Entries, now: u64) -> Entries {
+    let opinions = entries.current_opinions();
+    if expired_markers(entries, now).is_some()
+        || opinions.opinions().any(|old| old.weight == KEPT_WEIGHT)
+    {
+        return Entries::default();
+    }
+    opinions
+}
 
 /// The label of a tombstone, unless it is the placeholder.
 pub fn real_label(tombstone: &Pattern) -> Option<&Label> {
@@ -58,7 +80,7 @@ pub fn has_lost_text(stored: &Pattern, tombstone: &Pattern, now: u64) -> bool {
 
 /// Returns the tombstone updates that keep the content of a pattern, along with when and by whom it
 /// was removed. `tombstone` is read before the removal. The caller adds the conflicting texts with
-/// [`Planned::other_texts`].
+/// [`Planned::other_texts`], and the opinions.
 pub fn keep_content(
     mut pattern: Pattern,
     tombstone: Option<&Pattern>,
@@ -92,7 +114,7 @@ fn observe_content(pattern: &Pattern, at: u64, by: &str) -> Result<Change, Inval
 
     let mut observation = tombstone_observation(pattern, markers, pattern.label.clone());
     // Outrank the placeholder label and quantized embedding that other nodes write concurrently.
-    observation.weight = Some(u32::MAX);
+    observation.weight = Some(KEPT_WEIGHT);
     if pattern.label.is_some() || pattern.text.is_some() || pattern.metadata.is_some() {
         let description = observation.description.get_or_insert_default();
         description.label = pattern.label.clone().or(Label::new(PLACEHOLDER_LABEL).ok());
@@ -105,10 +127,6 @@ fn observe_content(pattern: &Pattern, at: u64, by: &str) -> Result<Change, Inval
         // quarter of the size.
         description.embedding = Some(Embedding::f32(values)?);
     }
-
-    let mean = |summary: Option<Summary>| Ratio::new(summary?.mean).ok();
-    observation.opinion =
-        mean(pattern.strength).map(|strength| (mean(pattern.confidence), strength));
     Ok(Change::Observe(observation))
 }
 
@@ -201,13 +219,20 @@ pub fn cite(id: &PatternId, episodes: impl IntoIterator<Item = EpisodeId>) -> Ve
 /// The event only removes, because whatever it wrote would survive a concurrent erasure. The
 /// episodes and the embedding stay in their entries, since feeds need them to suppress the pattern.
 pub fn expire(entries: &Entries, now: u64) -> Option<Planned> {
-    let mut episodes = entries.episodes();
-    episodes.retain(|episode| Family::Kept.contains(episode));
-    if !Tombstone::from_episodes(&episodes).is_expired(now) {
-        return None;
-    }
     let parts = DescriptionParts::EMBEDDING.complement();
-    Some(Planned::strip(entries, &episodes, parts))
+    Some(Planned::strip(
+        entries,
+        &expired_markers(entries, now)?,
+        parts,
+    ))
+}
+
+/// Returns the markers of the kept content, if that has expired at `now`.
+fn expired_markers(entries: &Entries, now: u64) -> Option<BTreeSet<EpisodeId>> {
+    let mut markers = entries.episodes();
+    markers.retain(|episode| Family::Kept.contains(episode));
+    let is_expired = Tombstone::from_episodes(&markers).is_expired(now);
+    is_expired.then_some(markers)
 }
 
 /// Returns the update that gives a tombstone the label that an engine has reported, or `None` if

@@ -23,6 +23,8 @@ use super::marker::{
 pub struct ErasedHeader {
     /// Whether any episode was deleted.
     pub has_deletions: bool,
+    /// Whether any erasure has left a mark.
+    pub has_marks: bool,
     /// The times of the latest erasures of the whole space. Several are concurrent.
     times: BTreeSet<u64>,
 }
@@ -42,11 +44,18 @@ impl ErasedHeader {
         for marker in markers.iter().filter_map(Marker::parse) {
             match marker {
                 Marker::HasDeletions => header.has_deletions = true,
+                Marker::HasMarks => header.has_marks = true,
                 Marker::SpaceErasedAt(time) => header.times.extend([time]),
                 _ => {}
             }
         }
         header
+    }
+
+    /// Returns the update that sets [`ErasedHeader::has_marks`].
+    pub fn announce_marks() -> Result<Change, Invalid> {
+        let flag = [Marker::HasMarks.to_episode()?].into();
+        Ok(Change::CiteMissing(PatternId::new(Self::ID)?, flag))
     }
 
     /// When the whole space was last erased, by the clock of the erasing node.

@@ -8,6 +8,8 @@
 //! A store leaves out the sentinels of deletions that have the salt of their own space, because its
 //! table of episodes finds those on disk: see `writer/deletions.rs`.
 
+pub(super) mod copies;
+pub(super) mod marks;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +19,7 @@ use consilience_crdt::model::{
     Change, Digest, EPISODES_MAX, EpisodeId, Invalid, Pattern, PatternId,
 };
 
+use self::marks::Marks;
 use self::table::HintTable;
 use super::content::UPDATE_SIZE;
 use super::exemptions::{Exemption, Exemptions, SharedEpisodes};
@@ -43,7 +46,7 @@ pub(super) fn markers_max() -> usize {
 /// The erased episodes of a space.
 ///
 /// Feeds drop them from reports. If a node that had not heard of the erasure writes them anyway,
-/// readers of beliefs hide them. The patterns that showed them at the time of the erasure are
+/// they are retracted: see `erased/copies.rs`. Until then, readers of beliefs hide them. The patterns that showed them at the time of the erasure are
 /// exempt from that: see `exemptions.rs`.
 ///
 /// A value never changes, and shares its unchanged sentinels with the one that it was made from.
@@ -56,6 +59,7 @@ pub struct Erased {
     /// Whether any episode is erased, and not deleted.
     has_erasures: bool,
     exemptions: Arc<Exemptions>,
+    marks: Arc<Marks>,
     /// Further episodes that are dropped and hidden in the same way. Only an index has them.
     pub(super) unmatched: Unmatched,
 }
@@ -66,13 +70,18 @@ impl Erased {
     pub fn updated(&self, changed: Vec<(PatternId, Option<Sentinel>)>) -> Self {
         let mut new = self.clone();
         let mut has_other_exemptions = false;
+        let mut marks = Vec::new();
         for (id, sentinel) in changed {
             let old = new.sentinels.remove(&id).unwrap_or_default();
-            let sentinel = sentinel.unwrap_or_default();
+            let mut sentinel = sentinel.unwrap_or_default();
+            marks.extend(sentinel.mark.take().map(|mark| (id.clone(), mark)));
             has_other_exemptions |= old.exemptions != sentinel.exemptions;
             if sentinel.size > 0 {
                 new.sentinels.insert(id, Arc::new(sentinel));
             }
+        }
+        if !marks.is_empty() {
+            new.marks = Arc::new(self.marks.updated(marks));
         }
         if has_other_exemptions {
             let mut exemptions = Exemptions::default();
@@ -130,6 +139,19 @@ impl Erased {
         }
         new.list_outside_table();
         new
+    }
+
+    /// The marks of all erasures.
+    pub fn marks(&self) -> &Marks {
+        &self.marks
+    }
+
+    /// Whether this may have more of any erasure than an `earlier` state.
+    pub fn has_erasures_since(&self, earlier: &Self) -> bool {
+        !std::ptr::eq(self, earlier)
+            && (!Arc::ptr_eq(&self.marks, &earlier.marks)
+                || !self.has_rules_of(earlier)
+                || self.since(earlier).has_erasures)
     }
 
     /// Whether an episode that is in both sets has the same effect on a pattern in both.

@@ -8,7 +8,9 @@ pub(super) mod salt;
 use std::fmt;
 
 use consilience_crdt::model::codec::{digest, with_encoding};
-use consilience_crdt::model::{Digest, EpisodeId, Invalid, PatternId, SpaceName, Versions};
+use consilience_crdt::model::{
+    Actor, Digest, Dot, EpisodeId, Invalid, PatternId, SpaceName, Versions,
+};
 use data_encoding::BASE64;
 
 use super::hints::Hint;
@@ -152,11 +154,27 @@ pub enum Marker<'a> {
     EmbeddingErased(Digest),
     /// The space has deleted episodes.
     HasDeletions,
+    /// The space has marks: see `erased/marks.rs`.
+    HasMarks,
+    /// The salted digest of an erased pattern's id, in a mark.
+    Marked(Digest),
+    /// The last event of an actor that the erasure of a mark has seen.
+    Seen(Actor, u64),
+    /// The random text in the id of a mark's parent.
+    Parent(&'a str),
+    /// The erasure of a mark includes the history of the space.
+    OfHistory,
+    /// The erasure of a mark is that of the whole space.
+    OfSpace,
+    /// The erasure of a mark has removed its patterns.
+    Complete,
+    /// The dot of an entry that the pattern had when it was removed: see `erased/copies.rs`.
+    Source(Actor, u64),
     /// The time at which the whole space was erased, in milliseconds since the Unix epoch.
     SpaceErasedAt(u64),
     /// The salted digest of a retired id.
     Retired(Digest),
-    /// A salt of the retired ids.
+    /// A salt of the retired ids, or that of a mark.
     Salt(&'a str),
     /// A random text that is replaced whenever ids are retired.
     Revision(&'a str),
@@ -266,6 +284,10 @@ impl<'a> Marker<'a> {
                 "tracked" => Some(Self::Tracked),
                 "forever" => Some(Self::Forever),
                 "deletions" => Some(Self::HasDeletions),
+                "marks" => Some(Self::HasMarks),
+                "history" => Some(Self::OfHistory),
+                "space" => Some(Self::OfSpace),
+                "complete" => Some(Self::Complete),
                 "renamed" => Some(Self::Renamed),
                 _ => None,
             };
@@ -287,6 +309,12 @@ impl<'a> Marker<'a> {
             ("stripped", _) => Self::EmbeddingErased(value.parse().ok()?),
             ("cleared", _) => Self::SpaceErasedAt(value.parse().ok()?),
             ("retired", _) => Self::Retired(value.parse().ok()?),
+            ("marked", _) => Self::Marked(value.parse().ok()?),
+            ("seen", _) => parse_event(value, Self::Seen)?,
+            ("parent", _) => Self::Parent(value),
+            ("round", _) if let Some(event) = value.strip_prefix("of-") => {
+                parse_event(event, Self::Source)?
+            }
             ("salt", _) => Self::Salt(value),
             ("revision", _) => Self::Revision(value),
             ("earlier", _) => Self::Earlier(value.parse().ok()?),
@@ -333,6 +361,12 @@ impl<'a> Marker<'a> {
     }
 }
 
+fn parse_event<'a>(text: &str, kind: fn(Actor, u64) -> Marker<'a>) -> Option<Marker<'a>> {
+    let (actor, counter) = text.split_once('-')?;
+    let actor = Actor(u64::from_str_radix(actor, 16).ok()?);
+    Some(kind(actor, counter.parse().ok()?))
+}
+
 impl Family {
     /// Whether `episode` is a marker of this family.
     pub fn contains(self, episode: &EpisodeId) -> bool {
@@ -368,6 +402,14 @@ impl fmt::Display for Marker<'_> {
             Self::EpisodesDeleted(pattern) => write!(f, "thinned-{pattern}"),
             Self::EmbeddingErased(pattern) => write!(f, "stripped-{pattern}"),
             Self::HasDeletions => write!(f, "deletions"),
+            Self::HasMarks => write!(f, "marks"),
+            Self::Marked(pattern) => write!(f, "marked-{pattern}"),
+            Self::Seen(actor, counter) => write!(f, "seen-{actor}-{counter}"),
+            Self::Parent(nonce) => write!(f, "parent-{nonce}"),
+            Self::OfHistory => write!(f, "history"),
+            Self::OfSpace => write!(f, "space"),
+            Self::Complete => write!(f, "complete"),
+            Self::Source(actor, counter) => write!(f, "round-of-{actor}-{counter}"),
             Self::SpaceErasedAt(time) => write!(f, "cleared-{time}"),
             Self::Retired(id) => write!(f, "retired-{id}"),
             Self::Salt(salt) => write!(f, "salt-{salt}"),
@@ -393,6 +435,14 @@ impl fmt::Display for Marker<'_> {
             Self::Threshold { cosine, nonce } => write!(f, "threshold-{cosine} {nonce}"),
             Self::Unknown(text) => write!(f, "{text}"),
         }
+    }
+}
+
+/// Returns the dot in a [`Marker::Source`].
+pub fn source_of(marker: &EpisodeId) -> Option<Dot> {
+    match Marker::parse(marker)? {
+        Marker::Source(actor, counter) => Some(Dot { actor, counter }),
+        _ => None,
     }
 }
 
@@ -465,6 +515,14 @@ mod tests {
             (Marker::EpisodesDeleted(id), "thinned-ID"),
             (Marker::EmbeddingErased(id), "stripped-ID"),
             (Marker::HasDeletions, "deletions"),
+            (Marker::HasMarks, "marks"),
+            (Marker::Marked(id), "marked-ID"),
+            (Marker::Seen(Actor(15), 2), "seen-000000000000000f-2"),
+            (Marker::Parent("0f"), "parent-0f"),
+            (Marker::OfHistory, "history"),
+            (Marker::OfSpace, "space"),
+            (Marker::Complete, "complete"),
+            (Marker::Source(Actor(15), 2), "round-of-000000000000000f-2"),
             (Marker::SpaceErasedAt(7), "cleared-7"),
             (Marker::Retired(id), "retired-ID"),
             (Marker::Salt("0f"), "salt-0f"),

@@ -137,6 +137,14 @@ impl Tombstone {
                 | Marker::EpisodesDeleted(_)
                 | Marker::EmbeddingErased(_)
                 | Marker::HasDeletions
+                | Marker::HasMarks
+                | Marker::Marked(_)
+                | Marker::Seen(..)
+                | Marker::Parent(_)
+                | Marker::OfHistory
+                | Marker::OfSpace
+                | Marker::Complete
+                | Marker::Source(..)
                 | Marker::SpaceErasedAt(_)
                 | Marker::Retired(_)
                 | Marker::Salt(_)

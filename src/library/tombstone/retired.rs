@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use consilience_crdt::model::codec::{digest, encode};
-use consilience_crdt::model::{Change, EpisodeId, Invalid, Pattern, PatternId};
+use consilience_crdt::model::{Change, EpisodeId, Invalid, PatternId};
 
 use super::marker::{Marker, RETIRED_PREFIX, nonce_text, salted, to_episodes};
 
@@ -22,21 +22,21 @@ impl RetiredHeader {
     /// The id of the header in the tombstone space.
     pub const ID: &str = "\0retired-header";
 
-    /// Reads the header, which is missing until an id is retired.
-    pub fn read(header: Option<Pattern>) -> Self {
-        Self(header.map_or_default(|header| header.episodes))
+    /// Takes the markers of the header, which is missing until an id is retired.
+    pub fn read(header: Option<BTreeSet<EpisodeId>>) -> Self {
+        Self(header.unwrap_or_default())
     }
 
-    /// Returns whether `id` is retired. `read` reads a pattern of the tombstone space.
+    /// Returns whether `id` is retired. `read` returns the markers of a sentinel.
     pub fn contains<E: From<Invalid>>(
         &self,
         id: &str,
-        read: impl Fn(&str) -> Result<Option<Pattern>, E>,
+        read: impl Fn(&str) -> Result<Option<BTreeSet<EpisodeId>>, E>,
     ) -> Result<bool, E> {
         for salt in self.salts() {
             let (bucket, marker) = locate(salt, id)?;
             if let Some(bucket) = read(bucket.as_str())?
-                && bucket.episodes.contains(&marker)
+                && bucket.contains(&marker)
             {
                 return Ok(true);
             }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use consilience_crdt::model::{Digest, Edit, EpisodeId, Pattern, PatternId};
 use itertools::{EitherOrBoth, Itertools};
 
+use super::erased::marks::Mark;
 use super::hints::{Hint, prefix};
 use super::marker::salt::Salt;
 use super::marker::{ERASED_PREFIX, EpisodeDigest, Marker};
@@ -81,6 +82,8 @@ pub struct Sentinel {
     pub(super) size: usize,
     /// The number of all markers.
     markers: usize,
+    /// The content of a mark, which has none of the markers above.
+    pub(super) mark: Option<Mark>,
 }
 
 impl Sentinel {
@@ -93,6 +96,7 @@ impl Sentinel {
     pub fn decode(id: &PatternId, markers: &BTreeSet<EpisodeId>) -> Self {
         Self {
             salt: Salt::of_sentinel(id),
+            mark: Mark::decode(id, markers),
             ..Self::from_markers(markers)
         }
     }
@@ -130,6 +134,7 @@ impl Sentinel {
             hints,
             size: self.size + added.size,
             markers: edit.episode_count,
+            mark: None,
         })
     }
 
@@ -180,6 +185,7 @@ impl Sentinel {
             hints,
             size,
             markers: markers.len(),
+            mark: None,
         }
     }
 

@@ -5,19 +5,24 @@
 
 use std::collections::BTreeSet;
 
-use consilience_crdt::model::{Change, Digest, EPISODES_MAX, EpisodeId, Pattern, PatternId, Text};
+use consilience_crdt::model::{
+    Change, Digest, EPISODES_MAX, Entries, EpisodeId, Pattern, PatternId, Text,
+};
+use itertools::Itertools;
 
 use super::content::{
     cite, has_lost_text, keeps_content, keeps_text, observe, tombstone_observation, without_text,
 };
 use super::marker::{
-    ANY_EVIDENCE, Family, Marker, id_digest, is_marker, nonce_text, placeholder, salted,
+    ANY_EVIDENCE, Family, Marker, id_digest, is_marker, nonce_text, placeholder, salted, source_of,
     to_episodes,
 };
 use super::record::Tombstone;
 
 /// The number of markers for which a removal reserves capacity in the tombstone.
 const RESERVED_MARKERS: usize = 24;
+/// The most entries of a removed pattern whose dots its tombstone records.
+const SOURCES_MAX: usize = 8;
 
 /// Reads a changed pattern and its tombstone. Each is `None` if it is missing or unreadable.
 ///
@@ -27,6 +32,8 @@ const RESERVED_MARKERS: usize = 24;
 pub trait Source {
     /// Reads the pattern.
     fn pattern(&mut self, sought: Option<&BTreeSet<EpisodeId>>) -> Option<Pattern>;
+    /// Reads the entries of the pattern.
+    fn entries(&mut self) -> Entries;
     /// Reads its tombstone.
     fn tombstone(&mut self, sought: Option<&BTreeSet<EpisodeId>>) -> Option<Pattern>;
     /// Whether there may be a tombstone. Reads nothing.
@@ -42,7 +49,8 @@ pub fn updates_for(change: &Change, at: u64, source: &mut impl Source, nonce: u6
     match change {
         Change::Remove(_) => {
             if let Some(pattern) = source.pattern(None) {
-                updates = removal_updates(&pattern, source.tombstone(None).as_ref(), at);
+                let tombstone = source.tombstone(None);
+                updates = removal_updates(&pattern, &source.entries(), tombstone.as_ref(), at);
             }
         }
         Change::Retract(_, episodes) => {
@@ -143,7 +151,12 @@ pub(super) fn citations<'a>(
 }
 
 /// Returns the tombstone updates for removing `pattern`, given its tombstone from earlier changes.
-fn removal_updates(pattern: &Pattern, tombstone: Option<&Pattern>, at: u64) -> Vec<Change> {
+fn removal_updates(
+    pattern: &Pattern,
+    entries: &Entries,
+    tombstone: Option<&Pattern>,
+    at: u64,
+) -> Vec<Change> {
     let mut updates = Vec::new();
     let mut remaining = BTreeSet::new();
     let mut flags = vec![Marker::Removed, Marker::Tracked, Marker::RemovedAt(at)];
@@ -151,6 +164,18 @@ fn removal_updates(pattern: &Pattern, tombstone: Option<&Pattern>, at: u64) -> V
     let mut reported = BTreeSet::new();
     // Removing what an earlier removal has left completes that removal, which stays restorable.
     let kept = tombstone.filter(|tombstone| has_lost_text(pattern, tombstone, at));
+    // The entries with a description come first, because those are what an erasure is about.
+    let own = entries
+        .iter()
+        .sorted_by_key(|(_, entry)| entry.description.is_none());
+    let of_kept = kept
+        .iter()
+        .flat_map(|kept| &kept.episodes)
+        .filter_map(source_of);
+    let sources = of_kept
+        .chain(own.map(|(dot, _)| dot.clone()))
+        .take(SOURCES_MAX);
+    flags.extend(sources.map(|dot| Marker::Source(dot.actor, dot.counter)));
     if let Some(tombstone) = tombstone {
         let record = Tombstone::read(tombstone);
         // Reports that were old when they were deleted stay old, like any other old evidence.
@@ -288,12 +313,7 @@ pub fn deactivate(tombstone: &Pattern, nonce: u64) -> Vec<Change> {
     }
 
     let mut updates = Vec::from_iter(free_capacity(tombstone, 1));
-    updates.extend(restored(&tombstone.id, nonce));
+    let marker = Marker::Restored(&nonce_text(nonce)).to_episode();
+    updates.extend(cite(&tombstone.id, marker));
     updates
-}
-
-/// Returns the updates that end every removal of a pattern but the later ones, even those that have
-/// not arrived yet. `nonce` is a random number.
-pub fn restored(id: &PatternId, nonce: u64) -> Vec<Change> {
-    cite(id, Marker::Restored(&nonce_text(nonce)).to_episode())
 }

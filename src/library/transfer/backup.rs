@@ -7,8 +7,8 @@ use std::io::Write;
 use consilience_crdt::model::SpaceName;
 
 use super::dump::{write_body, write_line};
-use super::lines::Trailer;
-use crate::process::Call;
+use super::lines::{StoreLine, Trailer};
+use crate::process::{Call, Incarnations};
 use crate::store::{Space, Store};
 use crate::tombstone::space_of;
 use crate::writer::{DumpStart, Error, ErrorKind, Result, unless_dropped};
@@ -38,6 +38,8 @@ pub struct BackupWriter<'a> {
     /// The last line of the latest dump, until it is known whether another dump follows.
     trailer: Option<Trailer>,
     authors: BTreeSet<String>,
+    /// The identity of the store, if the backup has all of it.
+    store: Option<Incarnations>,
 }
 
 impl fmt::Debug for BackupWriter<'_> {
@@ -53,12 +55,14 @@ impl<'a> BackupWriter<'a> {
             output,
             trailer: None,
             authors: BTreeSet::new(),
+            store: None,
         }
     }
 
     /// Adds all spaces of a store. Returns a warning for each that was dropped before its turn, and
     /// one if the store's limits cannot be read.
     pub fn add_store(&mut self, store: &Store) -> Result<Vec<String>> {
+        self.store = Some(store.incarnations()?).filter(|store| !store.starts.is_empty());
         self.add_groups(store, store.spaces()?)
     }
 
@@ -178,8 +182,11 @@ impl<'a> BackupWriter<'a> {
 
     /// Completes the backup, and flushes the output.
     pub fn finish(self) -> Result<()> {
-        if let Some(trailer) = &self.trailer {
-            write_line(self.output, trailer)?;
+        if let Some(mut trailer) = self.trailer {
+            let is_author =
+                |store: &&Incarnations| self.authors.contains(&store.replica.to_string());
+            trailer.store = self.store.as_ref().filter(is_author).map(StoreLine::new);
+            write_line(self.output, &trailer)?;
         }
         Ok(self.output.flush()?)
     }

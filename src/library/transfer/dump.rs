@@ -100,6 +100,7 @@ pub fn write_body(
         hash: Some(dumper.event_hasher.finish(&versions)),
         versions,
         more: false,
+        store: None,
     };
     Ok((trailer, dumper.authors))
 }

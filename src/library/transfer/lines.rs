@@ -23,7 +23,8 @@
 //!
 //! A backup is a series of such dumps. Each but the last ends with `"more":true`, so that a reader
 //! notices if the rest is missing. The header of a space that the store does not replicate has
-//! `"withheld":true`; see `withheld.rs`.
+//! `"withheld":true`; see `withheld.rs`. If a whole store has written opinions, the last line of
+//! its backup has `"store"`, with its replica id and incarnations.
 //!
 //! Future releases may add new kinds of lines, and new fields anywhere except inside `events`.
 //! Readers ignore and report both.
@@ -37,12 +38,15 @@ use std::fmt;
 use consilience_crdt::model::codec::{content_digest, encode};
 use consilience_crdt::model::{
     Actor, Content, Description, Digest, Dot, Embedding, Entries, Entry, EpisodeId, Hash4, Invalid,
-    Label, Metadata, Opinion, Pattern, PatternId, Ratio, ReplicaId, Stamp, Summary, Text,
+    Label, Metadata, Opinion, Pattern, PatternId, Ratio, ReplicaId, Stamp, Summary, TIME_MAX, Text,
 };
 use consilience_crdt::replica::State;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::directory::Incarnation;
+use crate::process::Incarnations;
 
 /// The numbers that the header of a dump may have. Both mean the same format, and the first is
 /// written.
@@ -178,6 +182,39 @@ pub struct Trailer {
     /// Whether the dump of another space follows.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub more: bool,
+    /// The store that has written the backup, in its last line.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<StoreLine>,
+}
+
+/// The identity of a store. Its numbers are hexadecimal, because many JSON tools round large ones.
+#[derive(Serialize, Deserialize)]
+pub struct StoreLine {
+    replica: String,
+    /// The start of each incarnation in milliseconds since the Unix epoch, and its number.
+    incarnations: Vec<(u64, String)>,
+}
+
+impl StoreLine {
+    pub fn new(store: &Incarnations) -> Self {
+        let start = |start: &Incarnation| (start.at, format!("{:016x}", start.number));
+        Self {
+            replica: store.replica.to_string(),
+            incarnations: store.starts.iter().map(start).collect(),
+        }
+    }
+
+    /// Returns `None` if the line is invalid.
+    pub fn read(&self) -> Option<Incarnations> {
+        let start = |(at, number): &(u64, String)| {
+            let number = parse_hex_id(number).filter(|_| *at <= TIME_MAX)?;
+            Some(Incarnation { at: *at, number })
+        };
+        Some(Incarnations {
+            replica: ReplicaId(parse_hex_id(&self.replica)?),
+            starts: self.incarnations.iter().map(start).collect::<Option<_>>()?,
+        })
+    }
 }
 
 /// Computes the hash in the last line, which covers the identifiers of all events in line order,

@@ -23,6 +23,7 @@ use super::lines::{
 use super::spool::Spool;
 use super::values::Values;
 use super::{Loaded, plain};
+use crate::process::Incarnations;
 use crate::tombstone::{has_engine_writes, space_of};
 use crate::writer::{Error, ErrorKind, Result};
 
@@ -90,6 +91,8 @@ pub struct Dump {
     pub has_more: bool,
     /// Whether the store that wrote the backup did not replicate the space.
     pub is_withheld: bool,
+    /// The store that has written the backup which ends with this dump.
+    pub writer: Option<Incarnations>,
 }
 
 /// A line after the header.
@@ -157,6 +160,7 @@ impl Dump {
             forks: BTreeSet::new(),
             has_more: false,
             is_withheld: withheld,
+            writer: None,
         };
         if space.is_none() && dump.is_private() {
             dump.loaded.space = SpaceName::settings();
@@ -237,6 +241,9 @@ impl Dump {
         self.loaded.patterns = count;
         self.loaded.unknown_fields = mem::take(&mut values.unknown_fields);
         self.has_more = trailer.more;
+        if let Some(store) = trailer.store {
+            self.writer = Some(store.read().ok_or_else(|| values.error("invalid store"))?);
+        }
         Ok(())
     }
 
@@ -304,6 +311,11 @@ impl Dump {
             self.loaded.space = space;
         }
         Ok(())
+    }
+
+    /// Whether the destination has another name than the space that was dumped.
+    pub fn is_renamed(&self) -> bool {
+        self.from != self.loaded.space.as_str()
     }
 
     /// Whether this is the dump of the tombstones of `other`.

@@ -2,24 +2,19 @@
 //!
 //! A restore undoes the removals since the dump, so it writes new events: see
 //! `replica/write/restore.rs`. Those are manual writes, which end tombstones. It therefore leaves
-//! out what the dump's own tombstones hide, and what derives from deleted episodes.
-//!
-//! An empty space is **recovered** instead: it merges the dump, and then reissues its entries. The
-//! merge keeps out what was removed before the dump, even if an older dump or a stale peer has it.
-//! A hidden local space lists the recoveries that have begun, so that a repeated restore finishes
-//! an interrupted one.
+//! out what the dump's own tombstones hide, what derives from deleted episodes, and what was erased
+//! or removed forever since.
 
 use std::collections::BTreeSet;
 use std::mem;
 use std::sync::{Arc, OnceLock};
 
-use consilience_crdt::model::codec::{content_digest, digest, encode};
-use consilience_crdt::model::{
-    Content, DescriptionParts, Entries, Pattern, PatternId, Snapshot, SpaceName,
-};
-use consilience_crdt::replica::{Position, State};
+use consilience_crdt::model::codec::{content_digest, encode};
+use consilience_crdt::model::{Content, DescriptionParts, Entries, Pattern, PatternId, Snapshot};
+use consilience_crdt::replica::{Position, State, Stored};
 
 use super::Loaded;
+use super::erased::ErasedSince;
 use super::load::pull_all;
 use super::parse::Dump;
 use super::spool::Spool;
@@ -27,11 +22,20 @@ use crate::beliefs::BeliefCache;
 use crate::deletion::SeriesEnds;
 use crate::process::Call;
 use crate::store::Space;
-use crate::tombstone::{Erased, Threshold, Tombstone, retraction_updates, space_of};
+use crate::tombstone::{Threshold, Tombstone, TombstoneIndex, retraction_updates};
 use crate::writer::{Error, ErrorKind, Result};
 
 /// States are restored in batches of about this many bytes.
 const BATCH_BYTES: usize = 4 * 1024 * 1024;
+
+/// What was erased since a dump.
+pub struct LeftOut {
+    pub since: Vec<ErasedSince>,
+    /// The patterns of the dump among that.
+    pub ids: BTreeSet<PatternId>,
+    /// Whether the user has asked to restore all of it.
+    pub is_included: bool,
+}
 
 /// The part of a dump that a restore may write to a space.
 pub struct Restorable<'a> {
@@ -41,9 +45,9 @@ pub struct Restorable<'a> {
     spool: &'a Arc<Spool>,
     /// The dumped patterns and what their tombstones hide, unless they cannot hide anything.
     beliefs: Option<(Snapshot, BeliefCache)>,
-    /// The sentinels of the destination.
-    erased: Arc<Erased>,
-    has_deletions: bool,
+    /// The tombstones of the destination.
+    destination: TombstoneIndex,
+    left_out: LeftOut,
     series_ends: OnceLock<SeriesEnds>,
 }
 
@@ -53,6 +57,7 @@ impl<'a> Restorable<'a> {
         dump: &'a Dump,
         tombstones: Option<&'a Dump>,
         spool: &'a Arc<Spool>,
+        left_out: LeftOut,
     ) -> Result<Self> {
         let mut beliefs = None;
         if let Some(tombstones) = tombstones.filter(|_| dump.has_engine_writes()) {
@@ -64,22 +69,51 @@ impl<'a> Restorable<'a> {
             beliefs = Some((patterns, cache));
         }
 
-        let destination = space.tombstone_index()?;
         Ok(Self {
             space,
             dump,
             tombstones,
             spool,
             beliefs,
-            erased: destination.erased().clone(),
-            has_deletions: destination.has_deletions(),
+            destination: space.tombstone_index()?,
+            left_out,
             series_ends: OnceLock::new(),
         })
     }
 
     /// Returns what may be restored of the dumped pattern at this position of the spool.
     pub fn pattern(&self, at: Position) -> Result<Option<Pattern>> {
-        let mut pattern = self.spool.read_pattern(at)?;
+        let pattern = self.spool.read_pattern(at)?;
+        if self.is_left_out(&pattern, at)? {
+            return Ok(None);
+        }
+        self.thinned(pattern)
+    }
+
+    /// Whether a dumped pattern stays out because it was erased or removed forever.
+    fn is_left_out(&self, pattern: &Pattern, at: Position) -> Result<bool> {
+        if self.left_out.is_included {
+            return Ok(false);
+        }
+        let is_forever = |index: &usize| self.destination.all()[*index].record.is_forever;
+        if self.left_out.ids.contains(&pattern.id)
+            || self.destination.covering(pattern).iter().any(is_forever)
+        {
+            return Ok(true);
+        }
+        for erased in &self.left_out.since {
+            if erased.has_unnamed()
+                && erased.includes_text(pattern, &self.spool.get::<Stored>(at)?.entries)?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Removes from a dumped pattern what its tombstones hide, and what derives from episodes that
+    /// are gone. Returns `None` if nothing is left.
+    fn thinned(&self, mut pattern: Pattern) -> Result<Option<Pattern>> {
         if let Some((patterns, cache)) = &self.beliefs {
             match cache.filter.get(patterns, &pattern.id) {
                 // A manual opinion is all that readers can see of a suppressed pattern.
@@ -93,7 +127,7 @@ impl<'a> Restorable<'a> {
         let is_thinned = self.drop_deleted(&mut pattern)?;
         let is_derived = pattern.episodes.is_empty() && !pattern.sources.has_manual_writes;
         if is_derived
-            && (is_thinned || self.erased.had_episodes_deleted(&pattern.id))
+            && (is_thinned || self.destination.erased().had_episodes_deleted(&pattern.id))
             && !self.is_continued(&pattern.id)?
         {
             return Ok(None);
@@ -102,23 +136,32 @@ impl<'a> Restorable<'a> {
     }
 
     /// Removes the deleted episodes and their quotes from a pattern, so that they are not written to
-    /// the log again. Returns whether it had any.
+    /// the log again, and likewise the erased ones that engines cite. Returns whether it had any.
     fn drop_deleted(&self, pattern: &mut Pattern) -> Result<bool> {
-        if !self.has_deletions {
+        let erased = self.destination.erased();
+        let mut deleted = BTreeSet::new();
+        if self.destination.has_deletions() {
+            let named = &pattern.episodes | &pattern.quoted_episodes();
+            let named = named.iter().map(ToString::to_string);
+            let others: BTreeSet<_>;
+            (deleted, others) = named.partition(|episode| erased.is_deleted(episode));
+            deleted.append(&mut self.space.deleted_among(Vec::from_iter(others))?);
+        }
+        if !self.left_out.is_included
+            && let Some(copy) = erased.engine_copy(pattern)
+        {
+            deleted.extend(copy.episodes.iter().map(ToString::to_string));
+        }
+        if deleted.is_empty() {
             return Ok(false);
         }
-        let named = &pattern.episodes | &pattern.quoted_episodes();
-        let named = named.iter().map(ToString::to_string);
-        let (mut deleted, others): (BTreeSet<_>, BTreeSet<_>) =
-            named.partition(|episode| self.erased.is_deleted(episode));
-        deleted.append(&mut self.space.deleted_among(Vec::from_iter(others))?);
 
         pattern.episodes.retain(|id| !deleted.contains(id.as_str()));
         if let Some(manual) = &mut pattern.sources.manual_episodes {
             manual.retain(|id| !deleted.contains(id.as_str()));
         }
         pattern.retain_quotes(|episode| !deleted.contains(episode));
-        Ok(!deleted.is_empty())
+        Ok(true)
     }
 
     /// Whether a continuation has episodes left. Only the first part has the description.
@@ -210,32 +253,6 @@ impl<'a> Restorable<'a> {
         Ok(())
     }
 
-    /// Calls `write` with the restorable states, in batches.
-    fn for_each_batch(&self, mut write: impl FnMut(Arc<Vec<State>>) -> Result<()>) -> Result<()> {
-        let mut batch = Vec::new();
-        let mut size = 0;
-        for (at, _) in self.dump.patterns.values() {
-            let Some(pattern) = self.pattern(*at)? else {
-                continue;
-            };
-            if self.keeps_tombstone(&pattern)? {
-                continue;
-            }
-
-            let state = restrict(self.spool.state(*at)?, &pattern);
-            size += encode(&state).len();
-            batch.push(state);
-            if size > BATCH_BYTES {
-                size = 0;
-                write(Arc::new(mem::take(&mut batch)))?;
-            }
-        }
-        if batch.is_empty() {
-            return Ok(());
-        }
-        write(Arc::new(batch))
-    }
-
     /// Writes what the space is missing. `has_tombstones` says whether it has those of the dump.
     pub fn restore(&self, has_tombstones: bool) -> Result<Loaded> {
         let space = self.space;
@@ -252,50 +269,41 @@ impl<'a> Restorable<'a> {
         if has_tombstones {
             self.retract_old_evidence()?;
         }
-        self.for_each_batch(|states| {
-            loaded.changed += space.call(|space| Call::restore(space, states))?;
-            Ok(())
-        })?;
-        Ok(loaded)
-    }
+        let mut batch = Vec::new();
+        let mut size = 0;
+        let write = |states: Vec<State>| space.call(|space| Call::restore(space, states.into()));
+        for (at, _) in self.dump.patterns.values() {
+            let pattern = self.spool.read_pattern(*at)?;
+            if self.is_left_out(&pattern, *at)? {
+                loaded.erased += 1;
+                continue;
+            }
+            let Some(pattern) = self.thinned(pattern)? else {
+                continue;
+            };
+            if self.keeps_tombstone(&pattern)? {
+                continue;
+            }
 
-    /// Returns the space that lists the unfinished recoveries, and the id of this one. Every
-    /// version hides the tombstone space of a local space.
-    fn recovery(&self) -> Result<(Space, String)> {
-        let name = space_of(&SpaceName::new(".feed/recoveries")?);
-        let id = digest(&encode(&(&self.space.name, &self.dump.versions)));
-        Ok((self.space.store.handle_of(name), id.to_string()))
-    }
-
-    /// Whether the space has no events or is being recovered from this dump.
-    pub fn can_recover(&self) -> Result<bool> {
-        let (recoveries, id) = self.recovery()?;
-        let is_unfinished = match recoveries.get(id) {
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Damaged) => false,
-            recovery => recovery?.is_some(),
-        };
-        Ok(is_unfinished || self.space.replication().versions()?.0.is_empty())
-    }
-
-    /// Fills an empty space. The writes of engines stay theirs.
-    pub fn recover(&self) -> Result<Loaded> {
-        let space = self.space;
-        let merge = || space.store.merge(self.dump.clone(), self.spool);
-        // No peer can have removed anything from a local space.
-        if space.name.is_local() {
-            return merge();
+            if self.left_out.ids.contains(&pattern.id) {
+                loaded.revived.insert(pattern.id.clone());
+            }
+            let state = restrict(self.spool.state(*at)?, &pattern);
+            size += encode(&state).len();
+            batch.push(state);
+            if size > BATCH_BYTES {
+                size = 0;
+                loaded.changed += write(mem::take(&mut batch))?;
+            }
+        }
+        if !batch.is_empty() {
+            loaded.changed += write(batch)?;
         }
 
-        let (recoveries, id) = self.recovery()?;
-        recoveries.call(Call::create_space)?;
-        recoveries.cite_missing(&id, ["begun"])?;
-        let loaded = merge()?;
-        self.for_each_batch(|states| space.call(|space| Call::reissue(space, states)))?;
-        recoveries.remove(&id)?;
-        Ok(Loaded {
-            removed: 0,
-            ..loaded
-        })
+        let has_unnamed = self.left_out.since.iter().any(ErasedSince::has_unnamed);
+        loaded.may_have_revived_others =
+            self.left_out.is_included && has_unnamed && loaded.changed > 0;
+        Ok(loaded)
     }
 }
 

@@ -4,14 +4,18 @@
 //! imports add deleted data again. But the tombstones of another space could delete the data of
 //! the destination. A restore, and a load of one space, therefore merge them only if the
 //! destination is empty or is a replica of the dumped space. A load of everything is a sync.
+//!
+//! A restore into a space that shares no event and no id with its dump is a load. New events would
+//! escape the removals and erasures of the peers that the store has yet to meet. Like a load of
+//! everything, it merges the tombstones, but it fails if they would delete anything for good.
 
-pub mod deleted;
+mod deleted;
 mod preview;
+mod storing;
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io::BufRead;
-use std::mem;
 use std::sync::{Arc, OnceLock};
 
 use consilience_crdt::model::{Pattern, PatternId, SpaceName, Versions};
@@ -19,14 +23,38 @@ use consilience_crdt::replica::Stored;
 
 use super::Loaded;
 use super::parse::{Dump, read_all};
-use super::restore::Restorable;
+use super::restore::{LeftOut, Restorable};
 use super::spool::Spool;
 use crate::erasure::Erasure;
-use crate::process::Call;
+use crate::process::{Call, Incarnations};
 use crate::spaces::list_spaces;
-use crate::store::{self, Store};
-use crate::tombstone::{BY_MEANING, Threshold, space_of};
+use crate::store::{self, Space, Store};
+use crate::tombstone::space_of;
 use crate::writer::{Error, ErrorKind, Result};
+
+/// The way in which dumps are stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LoadMode {
+    /// As a step of a sync that looks after erasures and copies of the store by itself.
+    Sync,
+    /// See [`Store::load`].
+    Load,
+    /// See [`Store::restore`].
+    Restore,
+    /// See [`Store::restore_including_erased`].
+    RestoreIncludingErased,
+}
+
+impl LoadMode {
+    /// Whether removals since the dump are undone.
+    pub fn is_restore(self) -> bool {
+        matches!(self, Self::Restore | Self::RestoreIncludingErased)
+    }
+
+    fn leaves_out_erased(self) -> bool {
+        matches!(self, Self::Load | Self::Restore)
+    }
+}
 
 impl Store {
     /// Merges dumps into their spaces.
@@ -48,34 +76,61 @@ impl Store {
     /// store's directory, or to memory if the disk is full. The file needs about as much disk space
     /// as the patterns will take in the store. The operating system deletes it, even after a crash.
     ///
-    /// Anything removed after the dump was written stays removed; see [`Store::restore`].
+    /// Anything removed after the dump was written stays removed; see [`Store::restore`]. A space
+    /// that was erased since is left out: see [`Loaded::is_erased_space`]. A load under another name
+    /// fails if the dump has patterns that were erased since.
+    ///
+    /// If the dump is from a copy of this store that is in use too, the store may
+    /// [separate](crate::Maintenance::separate) from it, so that the confidences of both count.
     pub fn load(&self, input: &mut dyn BufRead, space: Option<&str>) -> Result<Vec<Loaded>> {
-        self.read_dumps(input, space)?.load()
+        self.read_dumps(input, space, LoadMode::Load)?.store()
     }
 
-    /// Restores the patterns, episodes and other values that were removed or erased after the dumps
-    /// were written, and the belief threshold of each space that has none. Deleted episodes do not
-    /// return, and neither does anything that the tombstones in the input hide. [`Loaded::revived`]
-    /// names the erased patterns that are back.
+    /// Restores the patterns, episodes and other values that were removed after the dumps were
+    /// written, and the belief threshold of each space that has none. What was erased, deleted or
+    /// removed forever does not return: see [`Loaded::erased`]. Neither does anything that the
+    /// tombstones in the input hide.
     ///
     /// Existing data is never replaced, and opinions keep their author and time. An engine can
     /// update its restored opinion. Restored data replicates to other nodes as new writes.
-    /// `space` works as in [`Store::load`], and so do the tombstones, even without `space`.
-    /// Withheld spaces are paused in the same way.
+    /// `space` works as in [`Store::load`], and withheld spaces are paused in the same way.
+    ///
+    /// A space that shares no event and no id with its dump is loaded instead, so the removals of
+    /// its peers still apply. To undo those, sync and restore again. If it shares only ids, and the
+    /// dump has tombstones, the restore fails unless `space` is given. So it does if those would
+    /// delete episodes of the space. A store without events,
+    /// replica name or cluster key also continues as the node that wrote the backup.
     ///
     /// To find what the tombstones hide, this reads the patterns of one space at a time into
     /// memory, if an engine has written to that space.
     pub fn restore(&self, input: &mut dyn BufRead, space: Option<&str>) -> Result<Vec<Loaded>> {
-        self.read_dumps(input, space)?.restore()
+        self.read_dumps(input, space, LoadMode::Restore)?.store()
+    }
+
+    /// Like [`Store::restore`], but also brings back the patterns and spaces that were erased or
+    /// removed forever after the dumps were written, on all nodes. Deleted episodes do not return.
+    pub fn restore_including_erased(
+        &self,
+        input: &mut dyn BufRead,
+        space: Option<&str>,
+    ) -> Result<Vec<Loaded>> {
+        self.read_dumps(input, space, LoadMode::RestoreIncludingErased)?
+            .store()
     }
 
     /// Performs the first step of [`Store::load`] and [`Store::restore`], which stores nothing.
     #[doc(hidden)]
-    pub fn read_dumps(&self, input: &mut dyn BufRead, space: Option<&str>) -> Result<Dumps<'_>> {
+    pub fn read_dumps(
+        &self,
+        input: &mut dyn BufRead,
+        space: Option<&str>,
+        mode: LoadMode,
+    ) -> Result<Dumps<'_>> {
         let mut spool = self.spool();
         let dumps = read_all(input, space, &mut spool)?;
         let from = space.map(|name| source_of(name, &dumps)).transpose()?;
         let is_one_backup = is_one_backup(&dumps);
+        let writer = dumps.last().and_then(|last| last.writer.clone());
 
         let mut units = Vec::new();
         let mut others = Vec::new();
@@ -98,8 +153,14 @@ impl Store {
             units.push(Unit { dump, tombstones });
         }
 
-        Ok(Dumps {
+        if mode.is_restore() {
+            units.retain(|unit| !unit.dump.loaded.space.is_hidden());
+        }
+        let mut dumps = Dumps {
             store: self,
+            mode,
+            writer: writer.filter(|_| is_one_backup && space.is_none()),
+            erased: Vec::new(),
             units,
             others,
             spool: Arc::new(spool),
@@ -109,7 +170,11 @@ impl Store {
             skips_settings: false,
             // The trash may be that of a personal store, with texts that its user has deleted.
             withholds_tombstones: matches!(self.cluster().shared_key(), Ok(Some(_))),
-        })
+        };
+        if mode.leaves_out_erased() {
+            dumps.leave_out_erased()?;
+        }
+        Ok(dumps)
     }
 
     /// The version vector of a space, which is empty if the space is missing.
@@ -155,6 +220,11 @@ pub struct Dumps<'a> {
     store: &'a Store,
     /// The spaces to store.
     units: Vec<Unit>,
+    /// The spaces that were erased after they were dumped.
+    erased: Vec<Unit>,
+    mode: LoadMode,
+    /// The store that has written the input, if all of it is selected.
+    writer: Option<Incarnations>,
     /// The settings, and the spaces that were not selected.
     others: Vec<Dump>,
     spool: Arc<Spool>,
@@ -233,26 +303,41 @@ impl Dumps<'_> {
             .collect()
     }
 
-    /// Returns the ids of the patterns and the tombstones that are meant for the space `name`.
-    pub fn ids(&self, name: &SpaceName) -> Result<BTreeSet<PatternId>> {
-        let units = self.units.iter();
-        let units = units.filter(|unit| unit.dump.loaded.space == *name);
-        units
-            .flat_map(Unit::dumps)
-            .flat_map(|dump| dump.patterns.values())
-            .map(|(at, _)| Ok(self.spool.get::<Stored>(*at)?.pattern))
-            .collect()
+    /// Returns the ids of the patterns and the tombstones that are meant for each of the
+    /// application's spaces, including the erased ones.
+    pub fn ids(&self) -> Result<Vec<(SpaceName, BTreeSet<PatternId>)>> {
+        let mut all = Vec::new();
+        for unit in self.units.iter().chain(&self.erased) {
+            let space = &unit.dump.loaded.space;
+            if !space.is_internal() {
+                let positions = unit.dumps().flat_map(|dump| dump.patterns.values());
+                let ids = positions.map(|(at, _)| Ok(self.spool.get::<Stored>(*at)?.pattern));
+                all.push((space.clone(), ids.collect::<Result<_>>()?));
+            }
+        }
+        Ok(all)
+    }
+
+    fn restorable<'a>(&'a self, space: &'a Space, unit: &'a Unit) -> Result<Restorable<'a>> {
+        let Unit { dump, tombstones } = unit;
+        let since = self.erased_since(dump)?;
+        let erased = LeftOut {
+            ids: self.erased_ids(dump, &since)?,
+            since,
+            is_included: !self.mode.leaves_out_erased(),
+        };
+        Restorable::new(space, dump, tombstones.as_ref(), &self.spool, erased)
     }
 }
 
-/// Methods for storing the input.
+/// Methods for choosing what is stored.
 impl Dumps<'_> {
     /// Leaves out a space, with its tombstones and the records of its feeds.
     pub fn skip_space(&mut self, name: &SpaceName) {
         self.units.retain(|unit| !unit.belongs_to(name));
     }
 
-    /// Keeps [`Dumps::load`] from merging the settings.
+    /// Keeps [`Dumps::store`] from merging the settings.
     pub fn skip_settings(&mut self) {
         self.skips_settings = true;
     }
@@ -264,140 +349,14 @@ impl Dumps<'_> {
         self.withholds_tombstones &= !self.is_one_backup;
     }
 
-    /// Whether [`Dumps::load`] merges one of the dumps that belong to no unit.
+    /// Whether [`Dumps::store`] merges one of the dumps that belong to no unit.
     fn is_loaded(&self, other: &Dump) -> bool {
         let is_skipped = self.skips_settings && other.loaded.space == SpaceName::settings();
-        !self.is_one_space && !is_skipped && !other.is_member_list() && !other.is_private()
-    }
-
-    /// Completes [`Store::load`].
-    pub fn load(mut self) -> Result<Vec<Loaded>> {
-        let results = self.store_each(|dumps, unit| {
-            // Only a repair takes back what a replica has removed.
-            let space = unit.dump.loaded.space.clone();
-            let is_repair = dumps.store.call(&Call::has_damaged_log(space))?;
-            let may_revive = is_repair && dumps.erased_since(&unit.dump)?.has_unnamed;
-
-            let mut has_skipped_tombstones = false;
-            if dumps.is_one_space {
-                has_skipped_tombstones = !dumps.take_tombstones(&unit)?;
-            }
-            let loaded = dumps.store.merge(unit.dump, &dumps.spool)?;
-            if let Some(tombstones) = unit.tombstones.filter(|_| !dumps.is_one_space) {
-                dumps.store.merge(tombstones, &dumps.spool)?;
-            }
-            Ok(Loaded {
-                has_skipped_tombstones,
-                may_have_revived_others: may_revive && loaded.changed > 0,
-                ..loaded
-            })
-        })?;
-
-        for other in mem::take(&mut self.others) {
-            if self.is_loaded(&other) {
-                self.store.merge(other, &self.spool)?;
-            }
-        }
-        Ok(results)
-    }
-
-    /// Completes [`Store::restore`].
-    pub fn restore(mut self) -> Result<Vec<Loaded>> {
-        self.units
-            .retain(|unit| !unit.dump.loaded.space.is_hidden());
-        self.store_each(|dumps, unit| {
-            let has_skipped_tombstones = !dumps.take_tombstones(&unit)?;
-            let Unit { dump, tombstones } = &unit;
-            let space = dumps.store.space(&dump.loaded.space)?;
-            let restorable = Restorable::new(&space, dump, tombstones.as_ref(), &dumps.spool)?;
-
-            // The writes of engines can only stay theirs together with the tombstones.
-            let is_complete = match tombstones {
-                Some(_) => !has_skipped_tombstones,
-                None => !dump.has_engine_writes(),
-            };
-            let erased = dumps.erased_since(dump)?;
-            let loaded = if is_complete && restorable.can_recover()? {
-                restorable.recover()?
-            } else {
-                restorable.restore(is_complete)?
-            };
-
-            let has_changed = loaded.changed > 0;
-            let mut revived = erased.patterns;
-            revived.retain(|id| has_changed && !matches!(space.get(id), Ok(None)));
-            Ok(Loaded {
-                has_skipped_tombstones,
-                revived,
-                may_have_revived_others: has_changed && erased.has_unnamed,
-                ..loaded
-            })
-        })
-    }
-
-    fn store_each(&mut self, store: fn(&Self, Unit) -> Result<Loaded>) -> Result<Vec<Loaded>> {
-        // Refuse before the first space is merged, so that the input is not half loaded.
-        for dump in self.units.iter().flat_map(Unit::dumps) {
-            self.store.check_not_dropping(&dump.loaded.space)?;
-        }
-
-        let paused = self.spaces_to_pause()?;
-        for space in &paused {
-            self.store.pause_new_space(space)?;
-        }
-
-        let mut results = Vec::new();
-        for unit in mem::take(&mut self.units) {
-            let mut loaded = store(self, unit)?;
-            loaded.has_paused = paused.contains(&loaded.space);
-            if !loaded.space.is_hidden() {
-                results.push(loaded);
-            }
-        }
-        Ok(results)
-    }
-
-    /// Merges the tombstones of a unit unless they are foreign, and takes the belief thresholds
-    /// that the destination is missing in any case. Returns `false` if any is still missing.
-    fn take_tombstones(&self, unit: &Unit) -> Result<bool> {
-        let Some(tombstones) = &unit.tombstones else {
-            return Ok(true);
-        };
-        let space = self.store.space(&unit.dump.loaded.space)?;
-        let versions = self.store.versions_of(&space.name)?;
-        let tombstone_versions = self.store.versions_of(&tombstones.loaded.space)?;
-        let are_related = share_actors(&tombstone_versions, &tombstones.versions);
-        let is_replica = unit.dump.from == space.name()
-            && (are_related || share_actors(&versions, &unit.dump.versions));
-        let may_merge = !self.withholds_tombstones && (versions.is_empty() || is_replica);
-
-        let dumped = |id| tombstones.pattern(&PatternId::new(id)?, &self.spool);
-        let mut setting_count = usize::from(dumped(BY_MEANING)?.is_some());
-        let mut thresholds = Vec::new();
-        for setting in Threshold::SETTINGS {
-            let dumped = dumped(setting)?;
-            setting_count += usize::from(dumped.is_some());
-            if let Some(dumped) = Threshold::stored_in(dumped.as_ref()) {
-                let stored = space.inspect().stored_threshold(setting)?;
-                thresholds.push((setting, dumped, stored));
-            }
-        }
-
-        if may_merge {
-            self.store.merge(tombstones.clone(), &self.spool)?;
-        }
-        for (setting, dumped, stored) in thresholds {
-            match stored {
-                // Of two unrelated values, the merge keeps the higher one.
-                Some(stored) if may_merge && !are_related && stored != dumped => {
-                    space.inspect().write_threshold(setting, stored)?;
-                }
-                _ => space.inspect().init_threshold(setting, dumped)?,
-            }
-        }
-
-        let has_only_settings = tombstones.patterns.len() == setting_count;
-        Ok(may_merge || has_only_settings || tombstone_versions >= tombstones.versions)
+        !self.mode.is_restore()
+            && !self.is_one_space
+            && !is_skipped
+            && !other.is_member_list()
+            && !other.is_private()
     }
 }
 

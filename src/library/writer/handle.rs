@@ -11,7 +11,7 @@ use std::sync::{Arc, PoisonError, RwLockReadGuard, Weak};
 use std::thread::{self, JoinHandle};
 
 use consilience_crdt::model::{ReplicaId, SpaceName};
-use consilience_crdt::replica;
+use consilience_crdt::replica::{self, Position};
 
 use super::error::{Result, closed};
 use super::shared::{Commit, Identity, Shared, View};
@@ -207,6 +207,12 @@ impl Writer {
     /// Returns the committed state of a space, or `None` if it does not exist.
     pub fn space(&self, name: &SpaceName) -> Option<View> {
         lock(&self.shared.spaces).get(name).cloned()
+    }
+
+    /// The position after the last commit to any space.
+    pub fn end(&self) -> Position {
+        let spaces = lock(&self.shared.spaces);
+        spaces.values().map(|view| view.end).max().unwrap_or(0)
     }
 
     /// Creates a space if it is missing. Waits for one `fdatasync`. Fails if the space was dropped:

@@ -3,13 +3,15 @@
 //! A batch of changes is atomic: it gets a commit of its own, and is rolled back if any change
 //! fails. Manual writes also update the tombstones of the space in the same commit.
 
+pub(super) mod removals;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, OnceLock};
 
 use consilience_crdt::model::{
-    Actor, Change, ContentDigests, Dot, EpisodeId, Event, Pattern, PatternId, Planned, ReplicaId,
-    SpaceName, Stamp, Text,
+    Actor, Change, ContentDigests, Dot, Entries, EpisodeId, Event, Pattern, PatternId, Planned,
+    ReplicaId, SpaceName, Stamp, Text,
 };
 use consilience_crdt::replica::{
     self, BatchOutcome, Client, Next, Response, RestoreActors, State, VersionRow,
@@ -23,7 +25,7 @@ use super::thread::job::{GROUP_COMMIT, JobKind, OWN_COMMIT};
 use super::thread::{NOTHING_WRITTEN, WriterThread};
 use crate::platform::environment;
 use crate::storage::{SpaceReplica, lock};
-use crate::tombstone;
+use crate::tombstone::{self, Source};
 
 /// Maximum number of queued non-blocking writes.
 const MAX_QUEUED_WRITES: usize = 4096;
@@ -140,80 +142,6 @@ impl Writer {
         self.send(OWN_COMMIT.job(run, done));
     }
 
-    /// Removes patterns. Each tombstone keeps the content of its pattern until that content expires
-    /// or the pattern is written again.
-    pub fn forget(&self, space: SpaceName, ids: Vec<PatternId>, by: String) -> Result<usize> {
-        let tombstone_space = tombstone::space_of(&space);
-        let at = milliseconds(environment::now());
-        self.wait(OWN_COMMIT, move |writer| {
-            writer.check_not_fenced(&space)?;
-            writer.create_space(&tombstone_space)?;
-
-            let stamp = Stamp {
-                at,
-                by: writer.author.id,
-            };
-            let mut updates = Vec::new();
-            let mut other_texts = Vec::new();
-            for id in &ids {
-                let Some(pattern) = readable(writer.replica(&space)?, id) else {
-                    continue;
-                };
-                let plans = Planned::other_texts(id, &pattern.other_texts, stamp);
-                other_texts.extend(plans.into_iter().map(|plan| (id.clone(), plan)));
-                let earlier = readable(writer.replica(&tombstone_space)?, id);
-                let kept = tombstone::keep_content(pattern, earlier.as_ref(), at, &by)?;
-                updates.extend(kept.into_iter().map(|update| (update, at)));
-            }
-
-            let removals: Vec<_> = ids.into_iter().map(|id| (Change::Remove(id), at)).collect();
-            let count = writer.write(&space, &removals)?;
-            writer.update_tombstones(&tombstone_space, updates);
-            for (id, plan) in other_texts {
-                // If the tombstone has rejected the content, nothing would make this text expire.
-                let kept = readable(writer.replica(&tombstone_space)?, &id);
-                if kept.as_ref().is_some_and(tombstone::keeps_text) {
-                    writer.write_plan(&tombstone_space, &id, plan)?;
-                }
-            }
-            Ok(count)
-        })
-    }
-
-    /// Applies `removals`, and marks their tombstones so that no evidence brings the patterns back.
-    /// Returns how many patterns are now removed in this way.
-    pub fn remove_forever(&self, space: SpaceName, removals: Writes) -> Result<usize> {
-        let tombstone_space = tombstone::space_of(&space);
-        self.wait(OWN_COMMIT, move |writer| {
-            writer.check_not_fenced(&space)?;
-            writer.create_space(&tombstone_space)?;
-            writer.write(&space, &removals)?;
-
-            let mut count = 0;
-            for (removal, at) in removals.iter() {
-                let tombstone = readable(writer.replica(&tombstone_space)?, removal.pattern());
-                let updates = tombstone.as_ref().map_or_default(tombstone::forever);
-                count += usize::from(!updates.is_empty());
-                writer.write_each(&tombstone_space, updates.iter(), |replica, update| {
-                    replica.write(update, *at)
-                })?;
-            }
-            Ok(count)
-        })
-    }
-
-    /// Applies `removals` to a space and to its tombstones. Returns how many had an effect on each.
-    pub fn remove_with_tombstones(&self, space: SpaceName, removals: Writes) -> Result<[usize; 2]> {
-        let tombstone_space = tombstone::space_of(&space);
-        self.wait(OWN_COMMIT, move |writer| {
-            let patterns = writer.write(&space, &removals)?;
-            if !writer.replicas.contains_key(&tombstone_space) {
-                return Ok([patterns, 0]);
-            }
-            Ok([patterns, writer.write(&tombstone_space, &removals)?])
-        })
-    }
-
     /// Applies the changes reported by an engine, skipping those that the store rejects. Tombstones
     /// are left unchanged.
     pub fn report(&self, space: SpaceName, changes: Writes) -> Result<Vec<Reported>> {
@@ -242,63 +170,7 @@ impl Writer {
     /// Restores the parts of `states` that are missing from the space: see
     /// [`SpaceReplica::bring_back`]. Returns how many states had missing parts.
     pub fn bring_back(&self, space: SpaceName, states: Arc<Vec<State>>) -> Result<usize> {
-        self.wait(OWN_COMMIT, move |writer| {
-            // A text that is still stored is not written again, and a removal may yet take it.
-            let mut with_new_text = BTreeSet::new();
-            let mut actors = RestoreActors::of(&states);
-            let count = writer.write_each(&space, states.iter(), |replica, state| {
-                if state.entries.has_text() && !replica.entries(&state.pattern)?.has_text() {
-                    with_new_text.insert(&state.pattern);
-                }
-                replica.bring_back(state, &mut actors)
-            })?;
-
-            let tombstone_space = tombstone::space_of(&space);
-            if let Some(replica) = writer.replicas.get(&tombstone_space) {
-                let nonce = random()?;
-                let updates = states.iter().flat_map(|state| {
-                    let has_new_text = with_new_text.contains(&state.pattern);
-                    match readable(replica, &state.pattern) {
-                        Some(tombstone) if has_new_text || !tombstone::keeps_text(&tombstone) => {
-                            tombstone::written_again(&tombstone, &state.entries.episodes(), nonce)
-                        }
-                        Some(tombstone) => Vec::from_iter(tombstone::cited_again(
-                            &tombstone,
-                            &state.entries.episodes(),
-                        )),
-                        None => Vec::new(),
-                    }
-                });
-                let updates = updates.map(|update| (update, 0)).collect();
-                writer.update_tombstones(&tombstone_space, updates);
-            }
-
-            Ok(count)
-        })
-    }
-
-    /// Makes `states`, which the space has just merged, outlast the removals that have yet to
-    /// arrive: see [`SpaceReplica::reissue`].
-    pub fn reissue(&self, space: SpaceName, states: Arc<Vec<State>>) -> Result<()> {
-        // A peer's removals may have arrived since the merge.
-        self.bring_back(space.clone(), states.clone())?;
-
-        self.wait(OWN_COMMIT, move |writer| {
-            let mut actors = RestoreActors::of(&states);
-            writer.write_each(&space, states.iter(), |replica, state| {
-                replica.reissue(state, &mut actors)
-            })?;
-
-            // The tombstone of such a removal would hide what engines have written.
-            let nonce = random()?;
-            let automatic = states
-                .iter()
-                .filter(|state| state.entries.iter().any(|(dot, _)| dot.actor.is_engine()));
-            let updates = automatic.flat_map(|state| tombstone::restored(&state.pattern, nonce));
-            let updates = updates.map(|update| (update, 0)).collect();
-            writer.update_tombstones(&tombstone::space_of(&space), updates);
-            Ok(())
-        })
+        self.wait(OWN_COMMIT, move |writer| writer.bring_back(&space, &states))
     }
 
     /// Replaces the texts of a pattern, if it has any, with `texts` that conflict.
@@ -430,6 +302,20 @@ impl Writer {
         })
     }
 
+    /// Switches a store without opinions to another identity, whose current incarnation has begun
+    /// at `since`, in milliseconds since the Unix epoch.
+    pub fn set_identity(&self, new: Identity, since: u64) -> Result<()> {
+        self.wait(OWN_COMMIT, move |writer| {
+            writer.author.id = new.replica;
+            writer.author.since = since;
+            *lock(&writer.shared.identity) = new;
+            for replica in writer.replicas.values_mut() {
+                replica.set_author(writer.author);
+            }
+            Ok(())
+        })
+    }
+
     /// Like [`Writer::rewrite_hidden_opinions`] for one space, if a predecessor's events have
     /// arrived since. Blocks.
     pub fn outrank_predecessors(&self, space: SpaceName) -> Result<()> {
@@ -486,6 +372,7 @@ impl WriterThread {
         let tombstone_space = tombstone::space_of(space);
         let mut updates = Vec::new();
         if self.replicas.contains_key(&tombstone_space) {
+            let is_tracked = self.tracks_removals(space, &tombstone_space)?;
             let nonce = random()?;
             for (change, at) in changes {
                 let mut source = Changed {
@@ -494,6 +381,10 @@ impl WriterThread {
                     tombstone_space: &tombstone_space,
                     id: change.pattern(),
                 };
+                // Another node may have used the trash before the erasure reached it.
+                if !is_tracked && source.tombstone(Some(&BTreeSet::new())).is_none() {
+                    continue;
+                }
                 let implied = tombstone::updates_for(change, *at, &mut source, nonce);
                 updates.extend(implied.into_iter().map(|update| (update, *at)));
             }
@@ -505,6 +396,41 @@ impl WriterThread {
             |replica, (index, (change, at))| replica.write_hashed(change, digests(index), *at),
         )?;
         self.update_tombstones(&tombstone_space, updates);
+        Ok(count)
+    }
+
+    /// See [`Writer::bring_back`].
+    fn bring_back(&mut self, space: &SpaceName, states: &[State]) -> Result<usize> {
+        // A text that is still stored is not written again, and a removal may yet take it.
+        let mut with_new_text = BTreeSet::new();
+        let mut actors = RestoreActors::of(states);
+        let count = self.write_each(space, states.iter(), |replica, state| {
+            if state.entries.has_text() && !replica.entries(&state.pattern)?.has_text() {
+                with_new_text.insert(&state.pattern);
+            }
+            replica.bring_back(state, &mut actors)
+        })?;
+
+        let tombstone_space = tombstone::space_of(space);
+        if let Some(replica) = self.replicas.get(&tombstone_space) {
+            let nonce = random()?;
+            let updates = states.iter().flat_map(|state| {
+                let has_new_text = with_new_text.contains(&state.pattern);
+                match readable(replica, &state.pattern) {
+                    Some(tombstone) if has_new_text || !tombstone::keeps_text(&tombstone) => {
+                        tombstone::written_again(&tombstone, &state.entries.episodes(), nonce)
+                    }
+                    Some(tombstone) => Vec::from_iter(tombstone::cited_again(
+                        &tombstone,
+                        &state.entries.episodes(),
+                    )),
+                    None => Vec::new(),
+                }
+            });
+            let updates = updates.map(|update| (update, 0)).collect();
+            self.update_tombstones(&tombstone_space, updates);
+        }
+
         Ok(count)
     }
 
@@ -523,16 +449,15 @@ impl WriterThread {
         }
     }
 
-    /// Applies a tombstone update that no [`Change`] can express.
+    /// Applies an update that no [`Change`] can express.
     pub(super) fn write_plan(
         &mut self,
-        tombstone_space: &SpaceName,
+        space: &SpaceName,
         id: &PatternId,
         plan: Planned,
     ) -> Result<()> {
         let write = |replica: &mut SpaceReplica, plan| replica.write_plan(id, plan, false);
-        self.write_each(tombstone_space, [plan].into_iter(), write)
-            .map(drop)
+        self.write_each(space, [plan].into_iter(), write).map(drop)
     }
 
     /// Calls `write` for each item of `changes`, and returns how many produced events. If one
@@ -630,9 +555,16 @@ impl Changed<'_> {
     }
 }
 
-impl tombstone::Source for Changed<'_> {
+impl Source for Changed<'_> {
     fn pattern(&mut self, sought: Option<&BTreeSet<EpisodeId>>) -> Option<Pattern> {
         self.read(self.space, sought)
+    }
+
+    fn entries(&mut self) -> Entries {
+        let Ok(replica) = self.writer.replica(self.space) else {
+            return Entries::default();
+        };
+        for_tombstone(replica, replica.entries(self.id)).unwrap_or_default()
     }
 
     fn tombstone(&mut self, sought: Option<&BTreeSet<EpisodeId>>) -> Option<Pattern> {

@@ -11,7 +11,7 @@ use std::fmt;
 use std::io::{BufRead, Write};
 
 use consilience::{
-    BackupWriter, Deletion, Dumps, Loaded, NodeNames, Observation, PatternId, Space, SpaceName,
+    BackupWriter, Dumps, LoadMode, Loaded, NodeNames, Observation, PatternId, Space, SpaceName,
     Store, Versions, list_spaces,
 };
 use itertools::Itertools;
@@ -96,6 +96,9 @@ pub(crate) fn recorded_names(store: &Store) -> Result<NodeNames> {
 pub struct Backup<'a> {
     store: &'a Store,
     dumps: Dumps<'a>,
+    mode: LoadMode,
+    /// The ids of the patterns and tombstones of each space, if the backup has pins.
+    ids: Vec<(SpaceName, BTreeSet<PatternId>)>,
     is_one_space: bool,
     has_authors: bool,
     authors: Membership,
@@ -124,20 +127,32 @@ pub struct Report {
 
 impl<'a> Backup<'a> {
     /// Reads a dump that is meant for `store`. `space` works as in [`Store::load`].
-    pub fn read(store: &'a Store, input: &mut dyn BufRead, space: Option<&str>) -> Result<Self> {
-        let dumps = store.read_dumps(input, space)?;
+    pub fn read(
+        store: &'a Store,
+        input: &mut dyn BufRead,
+        space: Option<&str>,
+        mode: LoadMode,
+    ) -> Result<Self> {
+        let dumps = store.read_dumps(input, space, mode)?;
         let settings = dumps.settings()?;
         let has_authors = settings.iter().any(is_author);
         let names = NodeNames::among(&settings);
         let authors = Membership::among(settings.clone(), None);
+        let pins = Pins::among(settings);
         let mut backup = Self {
             store,
+            mode,
+            ids: if pins.is_empty() {
+                Vec::new()
+            } else {
+                dumps.ids()?
+            },
             dumps,
             is_one_space: space.is_some(),
             has_authors,
             authors,
             names,
-            pins: Pins::among(settings),
+            pins,
         };
 
         if shared_id(store).is_none() {
@@ -154,11 +169,6 @@ impl<'a> Backup<'a> {
         self.has_authors && self.names.0.is_empty() && self.origin_warning().is_none()
     }
 
-    /// Returns the spaces that were dropped from the store, or erased after the backup.
-    pub fn deleted_spaces(&self) -> Result<BTreeMap<SpaceName, Deletion>> {
-        Ok(self.dumps.deleted_spaces()?)
-    }
-
     /// Whether the user has chosen the space to load, by its name or by a dump that has no other.
     pub fn is_of_one_space(&self) -> bool {
         let destinations = self.dumps.spaces().map(|(_, to, _)| to);
@@ -166,14 +176,8 @@ impl<'a> Backup<'a> {
     }
 
     /// Leaves out a space, with its tombstones, the records of its feeds and its pins.
-    pub fn skip_space(&mut self, name: &SpaceName) -> Result<()> {
-        if !self.pins.is_empty() {
-            let facts = self.dumps.ids(name)?;
-            self.pins
-                .remove(&Store::in_memory()?.space(name)?, &facts)?;
-        }
+    pub fn skip_space(&mut self, name: &SpaceName) {
         self.dumps.skip_space(name);
-        Ok(())
     }
 
     /// Returns the dumps of the spaces.
@@ -258,17 +262,12 @@ impl<'a> Backup<'a> {
 
     /// Stores the dump like [`Store::load`], or like [`Store::restore`]. A restore into a
     /// personal memory also adds the missing pins.
-    pub fn load(self, is_restore: bool) -> Result<Report> {
+    pub fn load(mut self) -> Result<Report> {
         let only = self.dumps.spaces().next().filter(|_| self.is_one_space);
         let only = only.map(|(from, to, _)| (from.to_owned(), to.clone()));
 
-        let spaces = if is_restore {
-            self.dumps.restore()?
-        } else {
-            self.dumps.load()?
-        };
         let mut report = Report {
-            spaces,
+            spaces: self.dumps.store()?,
             ..Report::default()
         };
         add_missing_names(self.store, self.names)?;
@@ -279,8 +278,19 @@ impl<'a> Backup<'a> {
             return Ok(report);
         }
 
+        if self.is_one_space && only.is_none() {
+            return Ok(report);
+        }
+        // A pin consists of hashes of its fact, so it stays out with an erased one.
+        for (name, mut absent) in self.ids {
+            for id in stored_ids(self.store, &name)? {
+                absent.remove(&id);
+            }
+            self.pins
+                .remove(&Store::in_memory()?.space(name)?, &absent)?;
+        }
         let pins = pins_to_add(&self.pins, self.store, only)?;
-        if !is_restore {
+        if !self.mode.is_restore() {
             report.skipped_pins = pins.len();
         } else if !pins.is_empty() {
             report.added_pins = pins.len();
@@ -304,27 +314,44 @@ impl Report {
         ))
     }
 
-    /// Returns a warning for each space in which erased data is back, or may be.
-    pub fn erasure_warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        for loaded in &self.spaces {
-            let space = &loaded.space;
-            if !loaded.revived.is_empty() {
-                let ids = list_spaces(loaded.revived.iter().map(|id| format!("\"{id}\"")));
-                warnings.push(format!(
-                    "patterns that were erased from \"{space}\" after this dump are back: {ids}. \
-                     Erase them again"
+    /// Returns a sentence for each space of which erased data was left out. `option` is what the
+    /// user would pass to restore that too.
+    pub fn erasure_notices(&self, option: &str) -> Vec<String> {
+        let mut notices = Vec::new();
+        for Loaded {
+            space,
+            erased,
+            is_erased_space,
+            ..
+        } in &self.spaces
+        {
+            if *is_erased_space {
+                notices.push(format!(
+                    "skipped the space \"{space}\", which was erased after this dump. To bring it \
+                     back, use {option}"
                 ));
-            }
-            if loaded.may_have_revived_others {
-                warnings.push(format!(
-                    "facts were erased from \"{space}\" after this dump, and may be back. Erase them \
-                     again"
+            } else if *erased > 0 {
+                notices.push(format!(
+                    "skipped the patterns that were erased or removed forever from \"{space}\" \
+                     after this dump: {erased}. To bring them back, use {option}"
                 ));
             }
         }
-        warnings
+        notices
     }
+}
+
+/// Returns the ids of the patterns and tombstones of a space, which need not exist.
+fn stored_ids(store: &Store, name: &SpaceName) -> Result<Vec<PatternId>> {
+    if !store.spaces()?.contains(name) {
+        return Ok(Vec::new());
+    }
+    let space = store.existing_space(name)?;
+    let mut ids = space.inspect().ids()?;
+    if let Some(tombstones) = space.replication().tombstones()? {
+        ids.extend(tombstones.inspect().ids()?);
+    }
+    Ok(ids)
 }
 
 fn add_missing_names(store: &Store, mut names: NodeNames) -> Result<()> {

@@ -139,7 +139,7 @@ fn nodes_with_equal_names_are_told_apart() {
 }
 
 #[test]
-fn a_load_that_hides_the_confidence_of_a_copy_points_to_separate() {
+fn a_load_separates_the_store_from_a_copy_whose_confidence_it_would_hide() {
     let (_folder, [a, b, _]) = &stores();
     run(a, "observe tea e1 --confidence 0.5");
     copy_folder(a, b);
@@ -149,8 +149,28 @@ fn a_load_that_hides_the_confidence_of_a_copy_points_to_separate() {
 
     run(a, "observe tea e3 --confidence 0.9");
     run(b, "observe tea e4 --confidence 0.1");
-    assert!(load(a, &run(b, "dump")).contains("separate"));
-    run(b, "separate");
-    assert_eq!(load(a, &run(b, "dump")), "");
-    assert_eq!(json(&run(a, "get tea --json"))["highest_confidence"], 0.9);
+    assert!(load(a, &run(b, "dump")).contains("new identity"));
+    assert_eq!(load(b, &run(a, "dump")), "");
+    for store in [a, b] {
+        assert_eq!(
+            json(&run(store, "get tea --json"))["highest_confidence"],
+            0.9
+        );
+    }
+}
+
+#[test]
+fn the_lost_writes_of_a_restored_directory_do_not_count_twice() {
+    let (_folder, [lost, restored, _]) = &stores();
+    run(lost, "observe tea e1 --confidence 0.5");
+    copy_folder(lost, restored);
+    run(lost, "observe tea e2 --confidence 0.9");
+    let backup = run(lost, "dump");
+
+    run(restored, "observe tea e3 --confidence 0.1");
+    assert!(load(restored, &backup).contains("`consilience separate`"));
+    assert_eq!(
+        json(&run(restored, "get tea --json"))["highest_confidence"],
+        0.1
+    );
 }

@@ -98,7 +98,53 @@ fn the_preview_lists_every_space_threshold_and_pin_of_a_restore() {
     assert!(json(rows.lines().nth(1).unwrap())["pattern"].is_null());
 
     directory.ok("b load --restore all");
-    assert_eq!(differences("b diff --json all b"), ["work: who wrote it"]);
+    directory.ok("b diff all b");
+}
+
+#[test]
+fn the_backup_of_one_space_has_its_removals_and_nothing_of_another() {
+    let directory = Directory::new();
+    for (space, id) in [("acme", "rain"), ("acme", "wrong"), ("zeta", "secret")] {
+        directory.ok(&format!("a --space {space} cite {id} ep-1"));
+    }
+    directory.ok("a --space acme beliefs --set-threshold 0.93");
+    directory.ok("a --space acme remove wrong --forever");
+    directory.ok("a dump --all --space acme -o acme");
+    let backup = fs::read_to_string(directory.path("acme")).unwrap();
+    assert!(
+        !["zeta", "tea", "pin-"]
+            .iter()
+            .any(|word| backup.contains(word))
+    );
+
+    directory.ok("b load acme");
+    directory.ok("b --space acme get rain");
+    assert!(directory.ok("b --space acme removed").contains("wrong"));
+    assert!(
+        directory
+            .ok("b --space acme beliefs --show-threshold")
+            .contains("0.93")
+    );
+
+    assert!(!directory.ok("b --space acme dump").contains("lacks"));
+    let store = Store::open(directory.path("b")).unwrap();
+    let feed = store.space("acme").unwrap().feed("engine").unwrap();
+    let found = consilience::Observation::new("snow").episodes(["ep-2"]);
+    assert_eq!(feed.report([found]).unwrap().changed, 1);
+    assert!(
+        directory
+            .ok("b --space acme dump")
+            .contains("lacks the removals")
+    );
+}
+
+#[test]
+fn a_restore_skips_the_pin_of_an_erased_fact() {
+    let directory = Directory::new();
+    directory.ok("a dump --all -o all");
+    directory.ok("a remove --about tea --erase --yes");
+    assert!(!directory.ok("a load --restore all").contains("pins"));
+    assert!(!directory.ok("a dump --all").contains("pin-"));
 }
 
 #[test]
@@ -215,7 +261,7 @@ fn authors_stay_out_of_a_personal_memory() {
     let directory = Directory::with_team();
     directory.ok("a --memory team dump --all -o team");
     directory.ok("b load --restore team");
-    assert!(!directory.run(1, "b diff team b")[0].contains("author"));
+    assert!(!directory.run(0, "b diff team b")[0].contains("author"));
 
     // Earlier versions load the authors, as the library does.
     let dump = fs::read(directory.path("team")).unwrap();
@@ -375,7 +421,9 @@ fn a_backup_of_several_spaces_skips_those_that_were_erased_or_dropped() {
     assert!(!directory.ok("a load --restore later").contains("erased"));
 
     let said = directory.ok("a load all --restore --space default");
-    assert!(said.contains("has been erased"), "{said}");
+    assert!(said.contains("--include-erased"), "{said}");
+    assert!(!directory.ok("a dump --all").contains("tea"));
+    directory.ok("a load all --restore --include-erased --space default");
     assert_eq!(directory.pinned("a", "default"), ["tea"]);
 }
 

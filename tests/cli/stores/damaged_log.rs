@@ -161,7 +161,7 @@ fn a_repair_restores_no_erased_tenant_from_a_backup() {
 }
 
 #[test]
-fn a_restore_names_the_erased_patterns_that_are_back() {
+fn a_restore_brings_back_an_erased_pattern_only_on_request() {
     let (_folder, [store]) = stores(["store"]);
     for id in ["door", "tea"] {
         write(&store, id);
@@ -171,7 +171,11 @@ fn a_restore_names_the_erased_patterns_that_are_back() {
     ok(&store, &["remove", "tea"]);
 
     let warning = messages(&store, &["load", "--restore", &backup]);
-    assert!(warning.contains("are back: \"door\"."), "{warning}");
+    assert!(warning.contains("after this dump: 1."), "{warning}");
+    ok(&store, &["get", "tea"]);
+    fails(&store, 1, &["get", "door"]);
+    ok(&store, &["load", "--restore", "--include-erased", &backup]);
+    ok(&store, &["get", "door"]);
 
     // This backup has seen the erasure.
     let backup = dump(&store);
@@ -180,7 +184,7 @@ fn a_restore_names_the_erased_patterns_that_are_back() {
 }
 
 #[test]
-fn a_restore_and_a_repair_say_that_erased_facts_may_be_back() {
+fn neither_a_restore_nor_a_repair_brings_back_an_erased_fact() {
     let (_folder, [store]) = stores(["store"]);
     ok(&store, &["remember", "--about", "Ada", "Has asthma"]);
     let backup = dump(&store);
@@ -189,15 +193,16 @@ fn a_restore_and_a_repair_say_that_erased_facts_may_be_back() {
         ok(&store, &["erase", id.as_str().unwrap(), "--yes"]);
     };
     erase();
-    let warning = messages(&store, &["load", "--restore", &backup]);
-    assert!(warning.contains("may be back"), "{warning}");
+    let said = messages(&store, &["load", "--restore", &backup]);
+    assert!(said.contains("skipped the patterns"), "{said}");
+    assert!(!ok(&store, &["ls"]).contains("asthma"));
 
+    ok(&store, &["load", "--restore", "--include-erased", &backup]);
     erase();
     write(&store, "unlucky");
     write(&store, "later");
     lose(&store, "unlucky");
-    let advice = fails(&store, 1, &["repair"]);
-    assert!(advice.contains("facts that were erased"), "{advice}");
-    let warning = messages(&store, &["load", &backup]);
-    assert!(warning.contains("may be back"), "{warning}");
+    fails(&store, 1, &["repair"]);
+    ok(&store, &["load", &backup]);
+    assert!(!crate::sync::cluster::contains(&store, "asthma"));
 }

@@ -164,6 +164,9 @@ fn an_overruled_return_is_hidden_but_not_undone() {
             };
             return_unchecked(&node, report.unwrap(), 3..9);
 
+            if removal == "erasure" {
+                assert_eq!(node.space.get(id), Ok(None));
+            }
             let [before, _] = node.versions();
             for _ in 0..2 {
                 assert_eq!(node.beliefs(), NONE, "{removal}");

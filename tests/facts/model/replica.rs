@@ -4,7 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use consilience::{ErrorKind, Pattern, SharedKey, Space, Store, Versions};
+use consilience::{ErrorKind, LoadMode, Pattern, SharedKey, Space, Store, Versions};
+use consilience_memory::backup::{self, Backup};
 use consilience_memory::{
     CopyMode, Entity, Following, Import, ImportLedger, Memory, NewFact, Pins,
 };
@@ -137,6 +138,17 @@ impl Replica {
             }
         }
         Ok(facts)
+    }
+
+    pub fn backup(&self) -> Result<Vec<u8>> {
+        let mut saved = Vec::new();
+        backup::write(&self.store, &mut saved)?;
+        Ok(saved)
+    }
+
+    pub fn restore(&self, mut saved: &[u8]) -> Result {
+        Backup::read(&self.store, &mut saved, None, LoadMode::Restore)?.load()?;
+        Ok(())
     }
 
     /// Returns the space of the facts, and that of their tombstones.

@@ -1,10 +1,10 @@
 //! Runs a history, and checks each step. In the end the machines must agree and stop writing, and
-//! a last erasure must reach all their files.
+//! a last erasure must reach all their files, despite a concurrent deletion and a restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::catch_unwind;
 
-use consilience::SharedKey;
+use consilience::{SharedKey, Store};
 use consilience_memory::{Kind, entity_name, recall, text};
 use itertools::Itertools;
 use tempfile::TempDir;
@@ -20,6 +20,8 @@ use crate::view::{View, parse_fact};
 
 /// The rounds of imports and syncs after which writes must have ceased.
 const ROUNDS_MAX: usize = 6;
+/// The number of steps between two backups.
+const BACKUP_INTERVAL: usize = 12;
 const EXPORT: &str = "export.jsonl";
 
 struct World {
@@ -43,9 +45,14 @@ pub fn run(steps: &[Step]) -> Result {
             // Most of the time would otherwise go to `fsync`.
             root: tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir())?,
         };
-        steps.iter().try_for_each(|step| world.step(*step))?;
+        let mut backups = Vec::new();
+        for scene in steps.chunks(BACKUP_INTERVAL) {
+            scene.iter().try_for_each(|step| world.step(*step))?;
+            let site = scene[0].site;
+            backups.push((site, world.replicas[&site].backup()?));
+        }
         world
-            .finish(steps)
+            .finish(steps, &backups)
             .map_err(|fault| fault.with("after the end of the history"))
     });
     result.unwrap_or_else(|_| Err(Fault::new("a call panics")))
@@ -331,17 +338,50 @@ impl World {
         Err(Fault::new("the machines keep writing"))
     }
 
-    /// Writes that are concurrent with an erasure survive it. The files of other machines are
-    /// therefore checked for an erasure that follows all writes: that of the last edited fact.
-    fn finish(&mut self, steps: &[Step]) -> Result {
+    /// Checks that no old backup brings an erased pattern back, even without the requests.
+    fn check_restores(&self, backups: &[(Site, Vec<u8>)]) -> Result {
+        for (site, saved) in backups {
+            let copy = Store::in_memory()?;
+            copy.load(&mut &self.replicas[site].backup()?[..], None)?;
+            let space = copy.space(self.replicas[site].space().name())?;
+            // A concurrent write can have kept a pattern, with or without its text.
+            let with_text = || -> Result<Vec<bool>> {
+                let mut found = Vec::new();
+                for id in &self.known[site].erased_ids {
+                    let trashed = space.trash().get(id)?.map(|deletion| deletion.pattern);
+                    let mut patterns = space.get(id)?.into_iter().chain(trashed);
+                    found.push(patterns.any(|pattern| pattern.text.is_some()));
+                }
+                Ok(found)
+            };
+            let before = with_text()?;
+            copy.restore(&mut &saved[..], None)?;
+            ensure(with_text()? == before, "a restore undoes an erasure")?;
+        }
+        Ok(())
+    }
+
+    /// Statements that are concurrent with an erasure survive it. The files of other machines are
+    /// therefore checked for an erasure that follows all of them: that of the last edited fact.
+    fn finish(&mut self, steps: &[Step], backups: &[(Site, Vec<u8>)]) -> Result {
         self.settle()?;
+        self.check_restores(backups)?;
         for &Step { site, action, .. } in steps.iter().rev() {
             if let Action::Edit(_, fact) = action
                 && self.replicas[&site].view()?.held().has(fact)
             {
                 self.recall(site)?;
+                let saved = self.replicas[&site].backup()?;
+                let other = Site {
+                    machine: usize::from(site.machine == 0),
+                    ..site
+                };
+                if self.replicas.contains_key(&other) {
+                    self.step(other.step(Action::Edit(Edit::Delete, fact)))?;
+                }
                 self.step(site.step(Action::Edit(Edit::Erase, fact)))?;
                 let traces = Traces::of(fact, &self.replicas[&site])?;
+                self.replicas[&site].restore(&saved)?;
                 self.settle()?;
 
                 // A store carries out the pending requests when it closes.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use consilience::storage::{Disk, Files, Index, Log, MemoryIndex, TemporaryFiles};
-use consilience::writer::Writer;
+use consilience::writer::{Keep, Writer};
 use consilience::{Error, ErrorReason, Maintenance, Store};
 use consilience_crdt::model::codec::encode;
 use consilience_crdt::model::{Change, Key, Versions};
@@ -55,8 +55,10 @@ fn a_crash_at_any_point_of_a_drop_leaves_the_space_whole_or_gone() {
             cite(&writer, space, id).unwrap();
         }
     }
-    let removed = vec![support::pattern("c")];
-    writer.forget(name("s"), removed, "ada".into()).unwrap();
+    let removed = vec![(Change::Remove(support::pattern("c")), 0)];
+    writer
+        .remove(name("s"), removed.into(), Keep::Content("ada".into()))
+        .unwrap();
     begin(&writer, "s").unwrap();
     index.sync().unwrap();
     let (before, spaces) = (log_size(&files), writer.spaces());

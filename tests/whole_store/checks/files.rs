@@ -25,7 +25,11 @@ pub fn check_files(
             continue;
         }
         let is_traceless = oracle.is_traceless(episode);
-        if is_traceless || matches!(oracle.episodes[episode].subject, Subject::Note(_)) {
+        let may_be_copied = match oracle.episodes[episode].subject {
+            Subject::Note(_) => oracle.trashed.contains(&episode),
+            _ => !is_traceless,
+        };
+        if oracle.have_all_met || !may_be_copied {
             texts.push(words_of(episode));
         }
         texts.extend(is_traceless.then(|| id_of(episode)));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
-use consilience::{Error, Store};
+use consilience::{Error, Loaded, Space, Store, Versions};
 
 use super::{Cluster, choose};
 use crate::whole_store::checks::dump;
@@ -102,10 +102,10 @@ impl Cluster {
     }
 
     pub(super) fn load(&mut self, node: usize, choice: usize) -> Result {
-        if let Some((backup, promises)) = choose(&self.backups, choice) {
-            self.nodes[node]
-                .store()
-                .load(&mut backup.as_slice(), None)?;
+        if let Some((backup, mut promises)) = choose(&self.backups, choice) {
+            let store = self.nodes[node].store();
+            let loaded = store.load(&mut backup.as_slice(), None)?;
+            self.remove_skipped(&mut promises, &loaded);
             if self.is_sound(node) {
                 self.receive(node, &promises);
             }
@@ -113,8 +113,38 @@ impl Cluster {
         Ok(())
     }
 
-    /// Restores `only` one tenant, or all. That writes what was removed or erased since the backup
-    /// again, but nothing that was deleted before it, and no forgotten episode.
+    /// Removes the promises about what a load or a restore says that it has skipped. It may skip
+    /// only what an earlier step has erased or removed forever.
+    fn remove_skipped(&self, promises: &mut Promises, loaded: &[Loaded]) {
+        for (tenant, name) in TENANTS.into_iter().enumerate() {
+            let Some(loaded) = loaded.iter().find(|loaded| loaded.space == name) else {
+                continue;
+            };
+            let was_done = |action| {
+                self.performed
+                    .iter()
+                    .any(|step| (step.1, step.2) == (tenant, action))
+            };
+            assert!(!loaded.is_erased_space || was_done(Action::EraseTenant));
+            let is_skipped = |subject| match subject {
+                _ if loaded.is_erased_space => true,
+                _ if loaded.erased == 0 => false,
+                _ if was_done(Action::EraseTenant) => true,
+                Subject::Note(topic) => was_done(Action::EraseNote(topic)),
+                Subject::Topic(topic) | Subject::Removal(topic) => {
+                    was_done(Action::EraseBelief(topic)) || was_done(Action::RemoveForever(topic))
+                }
+            };
+            promises.retain(|(_, episode)| {
+                let episode = self.oracle.episodes[*episode];
+                episode.tenant != tenant || !is_skipped(episode.subject)
+            });
+        }
+    }
+
+    /// Restores `only` one tenant, or all. That writes what was removed since the backup again, but
+    /// nothing that was deleted before it, no forgotten episode, and nothing that the node knows to
+    /// be erased. In a tenant without events, it is a load.
     pub(super) fn restore(&mut self, node: usize, only: Option<usize>, choice: usize) -> Result {
         let Some((backup, mut promises)) = choose(&self.backups, choice) else {
             return Ok(());
@@ -128,6 +158,11 @@ impl Cluster {
             return Ok(());
         }
 
+        let store = self.nodes[node].store();
+        let is_new = TENANTS.map(|name| match store.existing_space(name) {
+            Ok(space) => has_no_events(&space),
+            Err(_) => true,
+        });
         let mut revived = BTreeSet::new();
         let is_restored = |tenant: usize| only.is_none_or(|only| only == tenant);
         for (number, episode) in self.oracle.episodes.clone().into_iter().enumerate() {
@@ -137,6 +172,11 @@ impl Cluster {
             }
             self.oracle.disturb(episode.tenant, episode.subject);
             self.oracle.leave_traces(&[number]);
+            let knows_erasure = self.promises[node].contains(&(Promise::Erased, number));
+            if knows_erasure || is_new[episode.tenant] {
+                continue;
+            }
+            // For an erasure that the node has not seen, this is a concurrent manual write.
             self.oracle
                 .waive(&[Promise::Erased, Promise::ErasureRequested], &[number]);
 
@@ -157,7 +197,15 @@ impl Cluster {
         }
 
         let store = self.nodes[node].store();
-        store.restore(&mut backup.as_slice(), only.map(|tenant| TENANTS[tenant]))?;
+        let loaded = match store.restore(&mut backup.as_slice(), only.map(|tenant| TENANTS[tenant]))
+        {
+            Err(error) if error.to_string().contains("load the backup first") => Vec::new(),
+            loaded => loaded?,
+        };
+        if loaded.is_empty() {
+            promises.clear();
+        }
+        self.remove_skipped(&mut promises, &loaded);
         for (tenant, topic) in revived {
             self.end_revival(node, tenant, topic)?;
         }
@@ -169,6 +217,12 @@ impl Cluster {
         }
         Ok(())
     }
+}
+
+fn has_no_events(space: &Space) -> bool {
+    let is_empty = |space: &Space| space.replication().versions() == Ok(Versions::default());
+    let tombstones = space.replication().tombstones();
+    is_empty(space) && matches!(tombstones, Ok(tombstones) if tombstones.iter().all(is_empty))
 }
 
 fn episodes_in(mut backup: &[u8]) -> BTreeSet<usize> {

@@ -321,7 +321,14 @@ impl Cluster {
     pub(super) fn remove_note(&mut self, node: usize, tenant: usize, topic: usize) -> Result {
         let seen = self.episodes_in_note(node, tenant, topic)?;
         self.begin_deletion(node, tenant, &seen)?;
-        self.nodes[node].space(tenant)?.remove(note_id(topic))?;
+        let space = self.nodes[node].space(tenant)?;
+        if self.step.is_multiple_of(2) {
+            space.remove(note_id(topic))?;
+        } else {
+            self.oracle.trashed.extend(&seen);
+            self.oracle.leave_traces(&seen);
+            space.trash().put([note_id(topic)], "ada")?;
+        }
         self.promise(node, &[Removed], &seen);
         Ok(())
     }

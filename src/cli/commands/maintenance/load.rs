@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, Cursor};
 use std::path::{Path, PathBuf};
 
-use consilience::{Deletion, Loaded, Store};
+use consilience::{FromCopy, LoadMode, Loaded, Store};
 use consilience_memory::backup::Backup;
 use consilience_memory::inspect::Writers;
 use consilience_memory::sharing::SharedMemory;
@@ -54,10 +54,15 @@ pub struct Load {
     /// nodes. Existing data is not replaced. Also recovers a lost store. To preview this, run
     /// `diff FILE STORE`
     ///
-    /// Restored values are new events, so `diff` still lists their patterns afterwards. An engine's
+    /// What was erased or removed forever stays out. In a space that shares nothing with the dump,
+    /// this is a plain load. Elsewhere, restored values are new events, so `diff` still lists their patterns afterwards. An engine's
     /// next report can change its restored confidence.
     #[arg(long, conflicts_with = "as_observations")]
     restore: bool,
+    /// With --restore, also bring back the patterns and spaces that were erased or removed forever
+    /// after the dump was written, on all nodes
+    #[arg(long, requires = "restore")]
+    include_erased: bool,
     /// With --restore, also give the patterns of one space their labels, texts, embeddings and
     /// metadata from the dump, on all nodes. Later edits are lost. Shows the changes, and asks
     ///
@@ -73,6 +78,16 @@ pub struct Load {
     /// from another memory
     #[arg(long)]
     yes: bool,
+}
+
+impl Load {
+    fn mode(&self) -> LoadMode {
+        match (self.restore, self.include_erased) {
+            (false, _) => LoadMode::Load,
+            (true, false) => LoadMode::Restore,
+            (true, true) => LoadMode::RestoreIncludingErased,
+        }
+    }
 }
 
 /// A file that is about to be stored.
@@ -97,7 +112,7 @@ impl<'a> Input<'a> {
         if is_observations {
             return Ok(Self::Observations(input::into_json(input).context(&name)?));
         }
-        let backup = read_backup(store, input, &name, cli).context(&name)?;
+        let backup = read_backup(store, input, &name, options.mode(), cli).context(&name)?;
         Ok(Self::Backup(Box::new(backup)))
     }
 
@@ -179,40 +194,27 @@ pub fn load(options: &Load, cli: &Cli) -> Result<()> {
     Ok(())
 }
 
-/// Reads a dump. Of several spaces, it leaves out those that were erased or dropped since.
+/// Reads a dump. Of several spaces, it leaves out those that were dropped since.
 fn read_backup<'a>(
     store: &'a Store,
     mut input: Box<dyn BufRead>,
     name: &str,
+    mode: LoadMode,
     cli: &Cli,
 ) -> Result<Backup<'a>> {
-    let mut backup = Backup::read(store, &mut input, cli.space.as_deref())?;
+    let mut backup = Backup::read(store, &mut input, cli.space.as_deref(), mode)?;
     // The progress bar of the input would overwrite a message.
     drop(input);
 
-    let is_chosen = backup.is_of_one_space();
-    for (space, deletion) in backup.deleted_spaces()? {
-        let (what, hint) = match deletion {
-            Deletion::Erased if is_chosen => {
-                say!(
-                    "warning: {name}: the space \"{space}\" has been erased, and this dump can \
-                     bring the erased data back"
-                );
-                continue;
-            }
-            Deletion::Erased => (
-                "erased after this dump",
-                "To load it anyway, name it with --space",
-            ),
-            // The load fails, and says why.
-            Deletion::Dropped if is_chosen => continue,
-            Deletion::Dropped => (
-                "dropped from this node",
-                "Load it on a node that has it, with --space",
-            ),
-        };
-        say!("{name}: skipped the space \"{space}\", which was {what}. {hint}");
-        backup.skip_space(&space)?;
+    // The load of a space that the user has chosen fails, and says why.
+    if !backup.is_of_one_space() {
+        for space in backup.dumps().dropped_spaces() {
+            say!(
+                "{name}: skipped the space \"{space}\", which was dropped from this node. Load it \
+                 on a node that has it, with --space"
+            );
+            backup.skip_space(&space);
+        }
     }
     Ok(backup)
 }
@@ -232,24 +234,30 @@ fn load_backup(
     }
 
     let mut differences = Differences::default();
-    let mut hidden = 0;
     if options.overwrite {
         differences = Differences::review(backup.dumps(), &Writers::read(store)?, options.yes)?;
     } else if options.restore {
         differences = Differences::count(backup.dumps())?;
-    } else {
-        // This is only advice, and a damaged store must still load its backup.
-        hidden = backup.dumps().hidden_confidences().unwrap_or(0);
     }
-    let report = backup.load(options.restore)?;
-    for warning in report.erasure_warnings() {
-        say!("warning: {name}: {warning}");
+    let mut report = backup.load()?;
+    for notice in report.erasure_notices("`--restore --include-erased`") {
+        say!("{name}: {notice}");
     }
+    report.spaces.retain(|loaded| !loaded.is_erased_space);
     if let Some(notice) = report.pause_notice() {
         let add = cli.hint("placement add SPACE");
         say!("{name}: {notice}. To replicate one, run `{add}`");
     }
     differences.finish(name)?;
+    let mut hidden = 0;
+    for copy in report.spaces.iter().filter_map(|loaded| loaded.copy) {
+        match copy {
+            FromCopy::Hidden(count) => hidden += count,
+            FromCopy::Separated => say!(
+                "{name}: a copy of this store is also in use, so this store has taken a new identity"
+            ),
+        }
+    }
     if hidden > 0 {
         say!(
             "{name}: the dump is from a copy of this store, so the two count as one node. Patterns \
@@ -300,8 +308,7 @@ fn review_upload<'a>(
             }
             Input::Backup(backup) => {
                 if !options.allow_secret {
-                    upload::check_dumps(memory.space(), backup.dumps(), options.restore)
-                        .context(name)?;
+                    upload::check_dumps(memory.space(), backup.dumps()).context(name)?;
                 }
                 Input::Backup(backup)
             }

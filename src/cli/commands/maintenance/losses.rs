@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use consilience::exchange::last_exchange;
-use consilience::{Damage, Decision, Store, list_spaces};
+use consilience::{Damage, Decision, Store};
 use consilience_memory::remotes::{Link, Remotes};
 use consilience_memory::support::store::saved_peers;
 use itertools::Itertools;
@@ -23,17 +23,6 @@ pub fn settle(store: &Store, damage: &Damage, accept_loss: bool, cli: &Cli) -> R
             "warning: since the damage, this node has not heard from {}. Accepting the loss now can \
              delete what only they hold, and bring back what they have removed",
             unheard.iter().join(", ")
-        );
-    }
-    let requests = store.erasures().unwrap_or_default();
-    let with_erased_facts = spaces
-        .iter()
-        .filter(|space| requests.iter().any(|each| each.is_anonymous_in(space)));
-    let with_erased_facts = list_spaces(with_erased_facts.filter(|space| !space.is_local()));
-    if !with_erased_facts.is_empty() {
-        say!(
-            "warning: a backup or an outdated peer can bring back facts that were erased from \
-             {with_erased_facts}. After the repair, erase again what has come back"
         );
     }
 

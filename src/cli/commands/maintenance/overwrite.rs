@@ -98,7 +98,7 @@ impl Differences {
                 say!("warning: these values are those of the space \"{from}\", not of \"{to}\"");
             }
             if missing > 0 {
-                say!("removed or erased patterns that return too, which `diff` lists: {missing}");
+                say!("removed patterns that return too, which `diff` lists: {missing}");
             }
             let count = differences.rewrites.len();
             let name = space.name();

@@ -7,15 +7,12 @@
 //!
 //! Restored episodes and descriptions are manual writes, which no tombstone hides. An engine's
 //! opinion remains the engine's, so that its next report can replace it.
-//!
-//! A replica that has only just merged the backup is missing nothing, but has yet to receive the
-//! removals of its peers. It **reissues** the entries under new dots, which those removals spare.
 
 use std::collections::BTreeMap;
 use std::mem;
 
 use crate::model::codec::content_digest;
-use crate::model::{Actor, Dot, Entries, Entry, Event, Parts, Planned, ReplicaId};
+use crate::model::{Actor, Dot, Entries, Entry, Event, Planned, ReplicaId};
 use crate::replica::error::Result;
 use crate::replica::state::Replica;
 use crate::replica::storage::{State, Storage};
@@ -60,34 +57,6 @@ impl<S: Storage + ?Sized> Replica<S> {
             let author = actors.author(dot, &state.entries);
             let restore = |replica: &mut Self| replica.restore_entry(state, dot, part);
             events.extend(self.write_for(author, actors, restore)?);
-        }
-        Ok(events)
-    }
-
-    /// Moves the entries that this replica shares with a backed-up pattern to new dots. Those of
-    /// engines stay automatic writes.
-    pub fn reissue(&mut self, state: &State, actors: &mut RestoreActors) -> Result<Vec<Event>> {
-        let id = &state.pattern;
-        let entries = self.entries(id)?;
-        let is_shared = |(dot, _): &(&Dot, &Entry)| state.entries.get(dot).is_some();
-        let mut shared = entries.iter().filter(is_shared).peekable();
-
-        let mut events = Vec::new();
-        let mut replaced = BTreeMap::new();
-        while let Some((dot, entry)) = shared.next() {
-            let mut planned = Planned {
-                writes: entry.clone(),
-                ..Planned::default()
-            };
-            self.attach_contents(id, &mut planned)?;
-
-            // A removal of entries reads the whole pattern, so the last write removes them all.
-            replaced.insert(dot.clone(), Parts::All);
-            if shared.peek().is_none() {
-                planned.removes = mem::take(&mut replaced);
-            }
-            let write = |replica: &mut Self| replica.write_plan(id, planned, dot.actor.is_engine());
-            events.extend(self.write_for(actors.author(dot, &state.entries), actors, write)?);
         }
         Ok(events)
     }

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use consilience_crdt::model::{Actor, Change, Dot, EpisodeId, PatternId, SpaceName};
+use consilience_crdt::model::{Actor, Change, EpisodeId, PatternId, SpaceName, Versions};
 use consilience_crdt::replica::Position;
 use serde::{Deserialize, Serialize};
 
@@ -177,13 +177,9 @@ fn undo(writer: &Writer, space: &SpaceName, actors: &BTreeSet<Actor>) -> Result<
 
 /// Asks all nodes to rewrite their logs, which the undone writes may have reached.
 fn erase_history(mut writer: &Writer, space: &SpaceName) -> Result<()> {
-    let name = Erasure::space_digest(space);
     let versions = writer.inspect(space, |replica| Ok(replica.versions().clone()))?;
-    let latest = versions.dots.into_iter();
     let mut request = Erasure::new(vec![ALL_PATTERNS])?;
-    request.events = latest
-        .map(|(actor, counter)| (name, Dot { actor, counter }))
-        .collect();
+    request.add_events(space, &Versions::default(), &versions);
 
     let mut requests = request.split_off_excess()?;
     requests.push(request);

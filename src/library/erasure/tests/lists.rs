@@ -6,9 +6,7 @@ use consilience_crdt::replica::{Client, Error, pull_with};
 
 use super::node::{Node, START, id, name};
 use crate::erasure::list::{acknowledgements, share};
-use crate::erasure::request::{
-    DAY_SECS, EVENTS_MAX, ErasedSpaces, Erasure, PATTERNS_MAX, RETENTION_SECS,
-};
+use crate::erasure::request::{DAY_SECS, EVENTS_MAX, Erasure, PATTERNS_MAX, RETENTION_SECS};
 use crate::erasure::stored::{add, current, read_patterns};
 use crate::erasure::whole::is_vacant;
 use crate::tombstone::{BY_MEANING, space_of};
@@ -112,10 +110,6 @@ fn the_erasure_of_a_space_is_confirmed_only_if_it_is_vacant_and_has_no_other_eve
         );
         assert!(node.replica(".feed/s/engine").is_empty());
         assert!(!node.replica(".feed/other/engine").is_empty());
-
-        let erased = ErasedSpaces::of(&[request]);
-        assert!(erased.contains(&name("s")) && erased.contains_whole(&name("s")));
-        assert!(!erased.contains(&name("other")) && !erased.contains_whole(&name("other")));
     }
 }
 

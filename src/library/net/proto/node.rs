@@ -556,17 +556,17 @@ impl Node {
     }
 
     /// Disconnects a peer, and forgets everything about it except for its admission decision.
-    pub fn forget(&mut self, id: PeerId, cx: &mut Context) {
+    pub fn forget_peer(&mut self, id: PeerId, cx: &mut Context) {
         cx.network(Action::Disconnect(id));
         self.end_session(id, cx);
         self.cluster.peers.forget(id);
     }
 
-    /// Like [`Self::forget`], and also ignores the heartbeats that the node has sent so far.
+    /// Like [`Self::forget_peer`], and also ignores the heartbeats that the node has sent so far.
     pub fn forget_until_heard_from(&mut self, id: PeerId, cx: &mut Context) {
         let now = self.cluster.clock.seconds(cx.now);
         self.cluster.roster.forget(node_key(&id), now);
-        self.forget(id, cx);
+        self.forget_peer(id, cx);
         cx.save_soon();
     }
 

@@ -1,11 +1,16 @@
 //! Looks after the replicas whose log is damaged: see `replica/repair/damaged_log.rs` in the CRDT's
 //! crate.
 
-use consilience_crdt::model::SpaceName;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use consilience_crdt::model::{EpisodeId, Invalid, PatternId, SpaceName};
+use consilience_crdt::replica::{ErasedPatterns, Storage};
 
 use super::WriterThread;
 use crate::erasure;
-use crate::storage::lock;
+use crate::storage::{SpaceReplica, lock};
+use crate::tombstone::{Marks, RetiredHeader, Salt, is_sentinel, space_of};
 
 impl WriterThread {
     /// Tells the damaged replicas what their repair must not restore. `changed` lists the spaces
@@ -24,11 +29,12 @@ impl WriterThread {
         let outdated: Vec<SpaceName> = if changed.contains(&requests) {
             with_losses.iter().filter(is_damaged).cloned().collect()
         } else {
-            let damaged = changed.iter().filter(is_damaged);
-            damaged
-                .filter(|name| !self.replicas[*name].knows_erased())
-                .cloned()
-                .collect()
+            let is_outdated = |name: &&SpaceName| {
+                changed.contains(name) && !self.replicas[*name].knows_erased()
+                    || changed.contains(&space_of(name))
+            };
+            let damaged = with_losses.iter().filter(is_damaged);
+            damaged.filter(is_outdated).cloned().collect()
         };
         drop(with_losses);
         if outdated.is_empty() {
@@ -40,10 +46,50 @@ impl WriterThread {
             None => Vec::new(),
         };
         for name in outdated {
-            let erased = requests.iter().filter_map(|each| each.erased_in(&name));
+            let tombstones = self.replicas.get(&space_of(&name));
+            let (ids, sentinels) = tombstones.map_or_default(read_tombstones);
+            let marks = Marks::read(sentinels.clone());
+            let facts = erased_facts(ids, sentinels);
+
+            let requested = requests.iter();
+            let requested = requested.filter_map(|each| each.erased_in(&name, || facts.clone()));
+            let erased = requested.chain(marks.for_repair()).collect();
             if let Some(replica) = self.replicas.get_mut(&name) {
-                replica.set_erased(erased.collect());
+                replica.set_erased(erased);
             }
         }
     }
+}
+
+/// The markers of sentinels, by their id.
+type Sentinels = BTreeMap<PatternId, BTreeSet<EpisodeId>>;
+
+/// Returns the ids of the readable tombstones, and the sentinels with marks or retired ids.
+fn read_tombstones(replica: &SpaceReplica) -> (BTreeSet<PatternId>, Sentinels) {
+    let mut ids = BTreeSet::new();
+    let mut sentinels = Sentinels::new();
+    for key in replica.keys() {
+        let Ok(Some(head)) = replica.storage().excerpt(&key, &BTreeSet::new()) else {
+            continue;
+        };
+        let id = head.pattern;
+        if !is_sentinel(&id) {
+            ids.insert(id);
+        } else if Salt::of_sentinel(&id).is_none()
+            && let Ok(entries) = replica.entries(&id)
+        {
+            sentinels.insert(id, entries.into_episodes());
+        }
+    }
+    (ids, sentinels)
+}
+
+/// Selects the facts that may have been erased without a mark: their id is retired, and is not
+/// among those of the tombstones.
+fn erased_facts(tombstones: BTreeSet<PatternId>, sentinels: Sentinels) -> ErasedPatterns {
+    let header = RetiredHeader::read(sentinels.get(RetiredHeader::ID).cloned());
+    ErasedPatterns::Selected(Arc::new(move |id| {
+        let read = |bucket: &str| Ok::<_, Invalid>(sentinels.get(bucket).cloned());
+        !tombstones.contains(id) && header.contains(id.as_str(), read) == Ok(true)
+    }))
 }

@@ -103,7 +103,7 @@ impl Statements<'_> {
         }
 
         if let Source::Import(_) = source {
-            self.plan.needs_tombstones = self.resolver.tombstones().is_none();
+            self.plan.needs_tombstones = true;
         }
         // Readers merge the sources of a fact's patterns, so one of them is enough.
         let episodes = self.cite(id, entity, live.first(), source);
@@ -294,7 +294,7 @@ impl Statements<'_> {
             "pins need the personal memory",
         )?;
 
-        self.plan.needs_tombstones = self.resolver.tombstones().is_none();
+        self.plan.needs_tombstones = true;
 
         // The user accepts what they have seen, even if a colleague has changed it since.
         let mut patterns = self.resolver.patterns_of(fact.id.as_str())?;

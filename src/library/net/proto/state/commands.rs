@@ -104,7 +104,7 @@ impl Commands {
                 self.save_and_reply(call, Response::Done, node, cx);
             }
             Command::Forget(peer) => {
-                let was_known = forget(peer, node, cx);
+                let was_known = forget_peer(peer, node, cx);
                 self.save_and_reply(call, Response::Forgot(was_known), node, cx);
             }
             Command::SetAdmission(admission) => {
@@ -266,7 +266,7 @@ impl Commands {
                 cx.save_soon();
                 // The other cluster must not receive any more data from this node.
                 if let Some(inviter) = target.inviter {
-                    node.forget(inviter, cx);
+                    node.forget_peer(inviter, cx);
                     end_join(node, cx);
                 }
                 node.apply_selection(cx);
@@ -448,7 +448,7 @@ impl Commands {
         node.cluster.directory = Directory::default();
         for peer in node.cluster.peers.select(|_| true) {
             if Some(peer) != target.inviter {
-                node.forget(peer, cx);
+                node.forget_peer(peer, cx);
             }
         }
         node.use_key(target.key, cx);
@@ -572,7 +572,7 @@ fn wait_for_peer(call: CallId, peer: PeerId, timeout: Duration, node: &mut Node,
 }
 
 /// Forgets a node that no longer exists. Returns whether it was known.
-fn forget(id: PeerId, node: &mut Node, cx: &mut Context) -> bool {
+fn forget_peer(id: PeerId, node: &mut Node, cx: &mut Context) -> bool {
     let cluster = &mut node.cluster;
     let key = node_key(&id);
     let was_known = node.replacements.dismiss(id)

@@ -1,0 +1,116 @@
+//! Finds the copies that other nodes made before an erasure reached them. The rules are in
+//! `tombstone/erased/copies.rs`.
+//!
+//! Each process looks at all patterns and tombstones of a space once, and again after each erasure.
+//! In between, it looks at what has changed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use consilience_crdt::model::PatternId;
+
+use super::sentinels::Sentinels;
+use crate::deletion::continuations::StoredSeries;
+use crate::erasure::REMOVAL_BATCH;
+use crate::tombstone::{EngineCopy, Erased, has_engine_writes, is_sentinel};
+use crate::writer::{Cursor, Result, Writer};
+
+#[derive(Default)]
+pub struct Copies {
+    /// The positions in the space and in its tombstones up to which there is no copy.
+    cursors: [Option<Cursor>; 2],
+    /// The sentinels with which that was checked.
+    checked: Arc<Erased>,
+}
+
+impl Copies {
+    pub fn erase(
+        &mut self,
+        series: &StoredSeries,
+        sentinels: &Sentinels,
+        writer: &Writer,
+    ) -> Result<()> {
+        let (space, tombstones) = (&series.space, &sentinels.space);
+        // Without all exemptions, other patterns would lose the episodes that they may keep.
+        let is_incomplete = |space| match writer.space(space) {
+            Some(view) => view.is_merging || !view.lost.is_empty(),
+            None => true,
+        };
+        if is_incomplete(space) || is_incomplete(tombstones) {
+            return Ok(());
+        }
+        let erased = sentinels.erased(writer)?;
+        if is_incomplete(tombstones) {
+            return Ok(());
+        }
+
+        let mut cursors = self.cursors;
+        if erased.has_erasures_since(&self.checked) {
+            cursors = [None; 2];
+        }
+        let mut copies = find_engine_copies(series, &erased, &mut cursors[0], writer)?;
+        let changed = writer.changed_ids(tombstones, &mut cursors[1])?.into_iter();
+        let is_suspect = |id: &PatternId| !is_sentinel(id) && erased.marks().covers(id);
+        let mut trashed: Vec<_> = changed.filter(is_suspect).collect();
+
+        while !copies.is_empty() || !trashed.is_empty() {
+            let copies = copies.split_off(copies.len().saturating_sub(REMOVAL_BATCH));
+            let trashed = trashed.split_off(trashed.len().saturating_sub(REMOVAL_BATCH));
+            writer.erase_copies(space.clone(), copies, trashed, erased.clone())?;
+        }
+        *self = Self {
+            cursors,
+            checked: erased,
+        };
+        Ok(())
+    }
+}
+
+fn find_engine_copies(
+    series: &StoredSeries,
+    erased: &Erased,
+    cursor: &mut Option<Cursor>,
+    writer: &Writer,
+) -> Result<Vec<EngineCopy>> {
+    let space = &series.space;
+    if !erased.has_erasures() {
+        return Ok(Vec::new());
+    }
+    if cursor.is_none() {
+        let end = writer.changes(space, None, Duration::ZERO)?.cursor;
+        if !writer.inspect(space, |replica| Ok(has_engine_writes(replica.versions())))? {
+            *cursor = Some(end);
+        }
+    }
+
+    let since = *cursor;
+    let mut changed = writer.changed_ids(space, cursor)?;
+    for (id, edit) in writer.edits(space, &changed, since) {
+        // A removal can take the manual citation that has protected an episode.
+        let mut episodes = edit.added.iter().chain(&edit.removed);
+        if !episodes.any(|episode| erased.contains(episode)) {
+            changed.remove(&id);
+        }
+    }
+
+    let keeps_episodes = |id: &PatternId| -> Result<bool> {
+        let Some(part) = writer.get_readable(space, id)? else {
+            return Ok(false);
+        };
+        let retracted = erased
+            .engine_copy(&part)
+            .map_or_default(|copy| copy.episodes);
+        Ok(part.episodes.len() > retracted.len())
+    };
+    let mut copies = Vec::new();
+    for id in changed {
+        let pattern = writer.get_readable(space, &id)?;
+        if let Some(mut copy) = pattern.and_then(|pattern| erased.engine_copy(&pattern)) {
+            let first = std::slice::from_ref(&id);
+            let ends = series.ends_of(first, writer)?;
+            copy.is_continued = !ends.find_continuations(first, keeps_episodes)?.is_empty();
+            copies.push(copy);
+        }
+    }
+    Ok(copies)
+}

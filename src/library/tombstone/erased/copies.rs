@@ -1,0 +1,119 @@
+//! Plans the removal of the copies that were made before an erasure arrived.
+//!
+//! An erasure is an add-wins removal, so it misses what other nodes write concurrently. Two kinds
+//! of such writes only repeat what was erased:
+//!
+//! - A removal copies the pattern to its tombstone, along with the dots of some of its entries. The
+//!   tombstone goes if the erasure has removed one of those entries.
+//! - An engine cites erased episodes. They are retracted unless the pattern is exempt, and what
+//!   only engines have written goes with the last of them.
+//!
+//! Manual writes to the pattern always stay. Telling them from wanted ones would take clocks.
+
+use std::collections::BTreeSet;
+
+use consilience_crdt::model::{
+    Dot, Entries, Entry, EpisodeId, Parts, Pattern, PatternId, Planned, Quote, Text,
+};
+
+use super::Erased;
+use crate::tombstone::marker::{is_marker, source_of};
+
+/// What engines have added to a pattern without knowing of its erasure.
+pub struct EngineCopy {
+    pub pattern: PatternId,
+    pub episodes: BTreeSet<EpisodeId>,
+    quotes: Vec<Text>,
+    /// Whether a continuation keeps episodes, and so needs the description of this pattern.
+    pub is_continued: bool,
+}
+
+impl Erased {
+    /// Finds the erased episodes that only engines cite in a pattern, unless it is exempt.
+    pub fn engine_copy(&self, pattern: &Pattern) -> Option<EngineCopy> {
+        if !self.has_erasures {
+            return None;
+        }
+        let exemption = self.exemptions.of(&pattern.id);
+        let is_erased = |episode: &&EpisodeId| {
+            !pattern.sources.is_cited_manually(episode)
+                && self.contains(episode)
+                && !exemption.contains(episode)
+        };
+        let episodes: BTreeSet<_> = pattern.episodes.iter().filter(is_erased).cloned().collect();
+        let is_quote = |text: &&Text| !Quote::is_allowed(text, |id| !episodes.contains(id));
+        let quotes = pattern.texts().filter(is_quote).cloned().collect();
+        (!episodes.is_empty()).then(|| EngineCopy {
+            pattern: pattern.id.clone(),
+            episodes,
+            quotes,
+            is_continued: false,
+        })
+    }
+
+    /// Plans the event that removes `copy` from its pattern, which has these `entries`.
+    pub fn retract_copy(&self, copy: &EngineCopy, entries: &Entries) -> Option<Planned> {
+        let id = &copy.pattern;
+        // The removal of the other entries is on its way.
+        let remaining = entries.iter();
+        let remaining = remaining.filter(|(dot, _)| !self.marks.is_erasing(id, dot));
+        let (automatic, manual): (Vec<_>, Vec<_>) =
+            remaining.partition(|(dot, _)| dot.actor.is_engine());
+        let cloned = |(dot, entry): (&Dot, &Entry)| (dot.clone(), entry.clone());
+        let automatic: Entries = automatic.into_iter().map(cloned).collect();
+
+        let cited = automatic.episodes();
+        if cited.is_disjoint(&copy.episodes) {
+            return None;
+        }
+        let has_content =
+            |(_, entry): &(&Dot, &Entry)| !entry.episodes.is_empty() || entry.description.is_some();
+        let is_needed = manual.iter().any(has_content) && !self.marks.names(id);
+        if cited.is_subset(&copy.episodes) && !copy.is_continued && !is_needed {
+            return Some(removing(automatic.iter().map(|(dot, _)| dot)));
+        }
+        Some(Planned::retract(
+            id,
+            &automatic,
+            &copy.episodes,
+            &copy.quotes,
+        ))
+    }
+
+    /// Plans the event that removes erased content from the tombstone with these `entries`. A
+    /// concurrent removal of what was written after the erasure keeps its copy.
+    pub fn purge_tombstone(&self, id: &PatternId, entries: &Entries) -> Option<Planned> {
+        let mut stale = BTreeSet::new();
+        let mut current = BTreeSet::new();
+        for (dot, entry) in entries.iter() {
+            let sources: Vec<Dot> = entry.episodes.iter().filter_map(source_of).collect();
+            if sources.is_empty() {
+                continue;
+            }
+            let is_erased = sources.iter().any(|dot| self.marks.has_erased(id, dot))
+                || sources.iter().all(|dot| dot.actor.is_engine())
+                    && self.has_only_erased_evidence(id, entry);
+            let actors = if is_erased { &mut stale } else { &mut current };
+            actors.insert(dot.actor);
+        }
+        if stale.is_empty() {
+            return None;
+        }
+
+        let current = &current - &stale;
+        let dots = entries.iter().map(|(dot, _)| dot);
+        Some(removing(dots.filter(|dot| !current.contains(&dot.actor))))
+    }
+
+    fn has_only_erased_evidence(&self, id: &PatternId, entry: &Entry) -> bool {
+        let mut evidence = entry.episodes.iter().filter(|id| !is_marker(id)).peekable();
+        self.marks.names(id) && evidence.peek().is_some() && evidence.all(|id| self.contains(id))
+    }
+}
+
+fn removing<'a>(dots: impl Iterator<Item = &'a Dot>) -> Planned {
+    Planned {
+        removes: dots.map(|dot| (dot.clone(), Parts::All)).collect(),
+        ..Planned::default()
+    }
+}

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use consilience::testing::finish_erasures;
-use consilience::{ErrorKind, Loaded, Observation, Space, Store};
+use consilience::{ErrorKind, Loaded, Observation, Space, Store, Versions};
 use itertools::Itertools;
 use tempfile::TempDir;
 
@@ -53,6 +53,10 @@ fn meet(first: &Space, second: &Space) {
 fn assert_gone(word: &str, directory: &TempDir, space: &Space) {
     finish_erasures(space.store()).unwrap();
     assert!(!String::from_utf8_lossy(&backup(space.store())).contains(word));
+    assert_in_no_file(word, directory);
+}
+
+fn assert_in_no_file(word: &str, directory: &TempDir) {
     for path in paths_in(directory.path()) {
         let bytes = std::fs::read(directory.path().join(&path)).unwrap_or_default();
         assert!(!String::from_utf8_lossy(&bytes).contains(word), "{path:?}");
@@ -270,6 +274,25 @@ fn an_erasure_reaches_a_concurrent_copy_in_the_trash_but_no_later_one() {
             assert_eq!(kept.as_deref(), is_written_again.then_some("in the safe"));
         }
     }
+}
+
+#[test]
+fn a_store_that_closes_erases_the_copy_that_has_just_arrived() {
+    let [(directory, desktop), (_other, laptop)] = [on_disk(), on_disk()];
+    write(&desktop, "login", "swordfish");
+    meet(&desktop, &laptop);
+    laptop.trash().put(["login"], "ada").unwrap();
+    erase(&desktop, "login");
+
+    let events = laptop.replication().tombstones().unwrap().unwrap();
+    let events = events
+        .replication()
+        .events_since(&Versions::default())
+        .unwrap();
+    let tombstones = desktop.replication().tombstones().unwrap().unwrap();
+    tombstones.replication().apply(&events).unwrap();
+    desktop.store().close();
+    assert_in_no_file("swordfish", &directory);
 }
 
 #[test]

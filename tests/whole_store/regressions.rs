@@ -643,3 +643,24 @@ fn a_placed_node_sends_no_other_tenant_through_a_folder() {
         ],
     );
 }
+
+#[test]
+fn a_copy_that_arrives_just_before_a_restart_is_erased() {
+    run(
+        181_944,
+        &[
+            (1, 0, Learn(0)),
+            (0, 0, Learn(0)),
+            (0, 0, Pull(2)),
+            (0, 0, EraseTenant),
+            (1, 0, Reconsider),
+            (2, 0, Overhear(47)),
+            (0, 0, Pull(2)),
+            (1, 0, Release(false)),
+            (1, 0, Release(true)),
+            (1, 0, ForgetMany(32)),
+            (1, 0, BringBack(1)),
+            (0, 0, LoseIndex),
+        ],
+    );
+}

@@ -127,6 +127,14 @@ impl Eraser {
         self.files.carry_out(&Review::of_private(erasure))
     }
 
+    /// Removes the copies that have just arrived. The last review cannot, because a store that is
+    /// closing no longer lists its changes.
+    pub fn before_close(&self) {
+        if self.thread.is_some() && !self.files.writer.is_fast_path() {
+            self.files.erase_copies();
+        }
+    }
+
     /// Does what the thread will do after its backoff.
     #[cfg(feature = "internals")]
     pub fn review(&self) -> Result<()> {
@@ -168,7 +176,9 @@ impl Drop for Eraser {
 impl Files {
     /// Comes before a review, because it can add requests. The other requests need not wait for it.
     fn erase_copies(&self) {
-        if let Err(error) = self.retractor.erase_copies() {
+        if let Err(error) = self.retractor.erase_copies()
+            && !error.is_store_closed()
+        {
             tracing::warn!(%error, "cannot remove the copies of erased patterns yet");
         }
     }

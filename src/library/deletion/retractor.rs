@@ -99,13 +99,15 @@ impl Retractor {
         let mut progress = lock(&watched.progress);
         let is_recent = |at| (at..at + RETRY_DELAY).contains(&environment::now());
         if !progress.failed_at.is_some_and(is_recent) {
-            let _ = progress.attempt(&watched, &self.writer, self.has_changed(space));
+            // A command on the fast open path must not have to read the whole space.
+            let may_have_copies = !self.writer.is_fast_path() || self.has_changed(space);
+            let _ = progress.attempt(&watched, &self.writer, may_have_copies);
         }
         Ok(())
     }
 
     /// Whether a space or its tombstones have changed since the store was opened. Otherwise, the
-    /// process that changed them last has looked for copies, and a short one need not.
+    /// process that changed them last has looked for copies, unless it was killed.
     fn has_changed(&self, space: &SpaceName) -> bool {
         let checked_until = self.checked_until.load(Ordering::Relaxed);
         let views = [space, &space_of(space)].map(|space| self.writer.space(space));

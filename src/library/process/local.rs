@@ -508,6 +508,7 @@ impl Local {
     pub fn stop(&self) -> Receiver<()> {
         let (sender, closed) = channel();
         *lock(&self.closing) = Some(sender);
+        self.eraser.before_close();
         self.writer.cancel_watchers();
         if let Some(network) = self.network() {
             network.end();

@@ -221,6 +221,23 @@ fn an_erased_space_and_a_belief_that_was_removed_forever_are_not_restored() {
 }
 
 #[test]
+fn stores_that_have_both_erased_a_space_converge_through_backups() {
+    let [first, second] = [node(), node()];
+    write(&first, "old", "old");
+    meet(&first, &second);
+    for (space, id) in [(&first, "first"), (&second, "second")] {
+        let maintenance = space.store().maintenance();
+        maintenance.erase_space("default", Duration::ZERO).unwrap();
+        write(space, id, id);
+    }
+
+    meet(&first, &second);
+    for space in [&first, &second] {
+        assert_eq!(belief_ids(space), ["first", "second"]);
+    }
+}
+
+#[test]
 fn an_erasure_does_not_make_later_removals_keep_anything() {
     let space = node();
     write(&space, "secret", "secret");

@@ -74,8 +74,13 @@ fn a_stopped_store_its_dump_and_a_loaded_copy_name_all_writers() {
     fs::write(&file, &dump).unwrap();
     ok(&copy, &["load", file.to_str().unwrap()]);
 
+    // The last line can end with the identity of the store.
+    let content = |dump: &str| {
+        let content = dump.split(",\"store\":").next().unwrap();
+        content.trim_end().trim_end_matches('}').to_owned()
+    };
     for source in [&stores[1], &stores[2], &file, &copy] {
-        assert_eq!(ok(source, &["dump", "--all"]), dump);
+        assert_eq!(content(&ok(source, &["dump", "--all"])), content(&dump));
         assert!(!ok(source, &["dump"]).contains("lisbon"));
         let history = ok(source, &["history", "tea", "--all", "--json"]);
         let nodes = json(&ok(source, &["get", "tea", "--json"]))["nodes"].take();

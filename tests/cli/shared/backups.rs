@@ -347,7 +347,12 @@ fn a_shared_memory_loads_the_secrets_that_it_has_accepted_and_asks_for_others() 
 
     directory.ok("a --memory team remove --about Printer --erase --yes");
     directory.ok("a --memory team load --yes all");
-    directory.run(1, "a --memory team load --yes all --restore");
+    directory.ok("a --memory team load --yes all --restore");
+    directory.run(
+        1,
+        "a --memory team load --yes all --restore --include-erased",
+    );
+    assert!(!directory.ok("a --memory team dump --all").contains("Ab3x"));
 
     directory.ok("b share team --as anna");
     let load = "b --memory team load --yes --restore trashed";

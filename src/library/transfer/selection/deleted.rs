@@ -11,7 +11,7 @@ use itertools::Itertools;
 use super::{Dumps, LoadMode, Unit, share_actors};
 use crate::erasure::Erasure;
 use crate::process::Call;
-use crate::tombstone::{ErasedHeader, Extent, is_sentinel, space_of};
+use crate::tombstone::{ErasedHeader, Extent, Marks, is_sentinel, space_of};
 use crate::transfer::erased::{ErasedSince, readable};
 use crate::transfer::parse::Dump;
 use crate::writer::Result;
@@ -141,6 +141,29 @@ impl Dumps<'_> {
         Ok(())
     }
 
+    /// Whether a unit of an erased space has to be merged for the replicas to converge: it is a
+    /// plain dump, which stands in for events, or it has a concurrent erasure. The events of the
+    /// destination then keep out what was erased.
+    fn is_sync(&self, unit: &Unit, marks: &Marks) -> Result<bool> {
+        let versions = self.store.versions_of(&unit.dump.loaded.space)?;
+        if unit.dump.is_renamed() || marks.lacked_by(&versions).has(Extent::Space) {
+            return Ok(false);
+        }
+        let Some(dump) = &unit.tombstones else {
+            return Ok(true);
+        };
+        let header = key(
+            dump.loaded.space.as_str(),
+            &PatternId::new(ErasedHeader::ID)?,
+        );
+        let Some((at, _)) = dump.patterns.get(&header) else {
+            return Ok(false);
+        };
+        let known = self.store.versions_of(&dump.loaded.space)?;
+        let header: Stored = self.spool.get(*at)?;
+        Ok(ErasedHeader::has_erasure_after(&header.entries, &known))
+    }
+
     /// A request also reaches the nodes that do not have the space, but it expires. The mark and
     /// the header last, but an old erasure may have left neither.
     fn is_erased_since(&self, unit: &Unit) -> Result<bool> {
@@ -169,6 +192,10 @@ impl Dumps<'_> {
             };
         // An earlier restore may have copied an unrelated dump. With a mark, each pattern shows that.
         if !is_related && (has_mark || self.mode == LoadMode::Load) {
+            return Ok(false);
+        }
+
+        if self.mode == LoadMode::Load && header.is_some() && self.is_sync(unit, erased.marks())? {
             return Ok(false);
         }
 

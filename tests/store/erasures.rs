@@ -149,10 +149,12 @@ fn another_name_takes_no_erased_pattern_or_trash() {
 fn an_erased_earlier_text_is_not_restored() {
     for is_trashed in [false, true] {
         let space = node();
+        space.trash().create().unwrap();
         write(&space, "tea", "tea");
         write(&space, "login", "swordfish");
         let saved = backup(space.store());
-        write(&space, "login", "in the safe");
+        let corrected = Observation::new("login").episodes(["correction"]);
+        space.observe(corrected.text("in the safe")).unwrap();
         let none: [&str; 0] = [];
         space.erase_with_history(none, Duration::ZERO).unwrap();
         if is_trashed {
@@ -161,8 +163,12 @@ fn an_erased_earlier_text_is_not_restored() {
             space.remove_all(["login", "tea"]).unwrap();
         }
 
-        assert_eq!(restore(&space, &saved).erased, 1);
-        assert_eq!(belief_ids(&space), ["tea"]);
+        // The first restore gives the text of "tea" another entry.
+        for _ in 0..2 {
+            assert_eq!(restore(&space, &saved).erased, 1);
+            assert_eq!(belief_ids(&space), ["tea"]);
+            space.remove("tea").unwrap();
+        }
     }
 }
 

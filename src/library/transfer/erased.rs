@@ -12,7 +12,7 @@ use consilience_crdt::model::{Dot, Entries, Entry, Key, Pattern, PatternId, Vers
 use crate::erasure::Erasure;
 use crate::process::Call;
 use crate::store::Space;
-use crate::tombstone::{Erased, Extent, Marks, keeps_text, source_of};
+use crate::tombstone::{Erased, Extent, Marks, Tombstone, keeps_text, source_of};
 use crate::writer::{Error, ErrorKind, Result};
 
 /// The erasures from one space of which a dump lacks an event.
@@ -111,13 +111,8 @@ impl ErasedSince {
         let Some(stored) = readable(self.space.get(&dumped.id))? else {
             return Ok(match readable(self.space.tombstone(dumped.id.as_str()))? {
                 Some(kept) if keeps_text(&kept) => is_replaced(&kept),
-                // The removal has either taken the dumped text, or one that had replaced it.
-                tombstone => {
-                    let markers = tombstone.map_or_default(|tombstone| tombstone.episodes);
-                    let removed = Vec::from_iter(markers.iter().filter_map(source_of));
-                    text_dots(entries)
-                        .any(|dot| !removed.contains(dot) && self.marks.has_erased_history_of(dot))
-                }
+                Some(tombstone) => self.may_be_corrected(dumped, entries, &tombstone),
+                None => false,
             });
         };
         if !is_replaced(&stored) {
@@ -130,6 +125,18 @@ impl ErasedSince {
         let states = states.iter().take_while(|state| state.pattern == dumped.id);
         let mut dots = states.flat_map(|state| text_dots(&state.entries));
         Ok(dots.any(|dot| self.marks.has_erased_history_of(dot)))
+    }
+
+    /// Whether the text of a removed pattern may have been corrected before an erasure, judging by a
+    /// tombstone without a text. A correction replaces the entry of the text, and cites an episode.
+    /// A restore only does the former.
+    fn may_be_corrected(&self, dumped: &Pattern, entries: &Entries, tombstone: &Pattern) -> bool {
+        let removed = Vec::from_iter(tombstone.episodes.iter().filter_map(source_of));
+        let is_erased = |dot: &Dot| !removed.contains(dot) && self.marks.has_erased_history_of(dot);
+        text_dots(entries).any(is_erased)
+            && !Tombstone::read(tombstone)
+                .removed
+                .is_subset(&dumped.episodes)
     }
 
     /// Every other removal of a fact leaves a tombstone.

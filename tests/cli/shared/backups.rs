@@ -425,7 +425,7 @@ fn a_backup_of_several_spaces_skips_those_that_were_erased_or_dropped() {
     directory.ok("a --space reused dump -o later");
     assert!(!directory.ok("a load --restore later").contains("erased"));
 
-    let said = directory.ok("a load all --restore --space default");
+    let [_, said] = directory.run(1, "a load all --restore --space default");
     assert!(said.contains("--include-erased"), "{said}");
     assert!(!directory.ok("a dump --all").contains("tea"));
     directory.ok("a load all --restore --include-erased --space default");

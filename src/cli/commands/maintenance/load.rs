@@ -178,7 +178,7 @@ pub fn load(options: &Load, cli: &Cli) -> Result<()> {
 
     if removed > 0 {
         let what = "patterns that were removed after the dump was written stay removed";
-        say!("{what}: {removed}. Use `load --restore` to restore them");
+        say!("{what}: {removed}. Use `load --restore` to restore those that were not erased");
     }
     if let Some(warning) = unknown_fields_warning(&unknown) {
         say!("{warning}");
@@ -244,6 +244,10 @@ fn load_backup(
         say!("{name}: {notice}");
     }
     report.spaces.retain(|loaded| !loaded.is_erased_space);
+    ensure(
+        cli.space.is_none() || !report.spaces.is_empty(),
+        "nothing was loaded",
+    )?;
     if let Some(notice) = report.pause_notice() {
         let add = cli.hint("placement add SPACE");
         say!("{name}: {notice}. To replicate one, run `{add}`");

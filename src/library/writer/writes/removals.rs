@@ -12,7 +12,7 @@ use crate::erasure::{self, ALL_PATTERNS, Erasure};
 use crate::platform::environment;
 use crate::storage::SpaceReplica;
 use crate::tombstone::{
-    self, EngineCopy, Erased, ErasedHeader, Extent, NewMark, UNTRACKED, has_engine_writes, space_of,
+    self, EngineCopy, Erased, ErasedHeader, NewMark, UNTRACKED, has_engine_writes, space_of,
 };
 use crate::writer::error::Result;
 use crate::writer::handle::Writer;
@@ -74,10 +74,7 @@ impl Writer {
             writer.check_not_fenced(&space)?;
             writer.replica(&space)?;
             let mut updates = vec![(ErasedHeader::announce_marks()?, 0)];
-            if mark.extent == Extent::History {
-                // Only by its tombstone can a restore tell a text that is removed later.
-                writer.track_removals(&space)?;
-            } else if !writer.replicas.contains_key(&tombstones) {
+            if !writer.replicas.contains_key(&tombstones) {
                 writer.create_space(&tombstones)?;
                 updates.push((tombstone::untracked()?, 0));
             }

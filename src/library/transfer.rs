@@ -53,8 +53,9 @@ pub struct Loaded {
     pub erased: usize,
     /// Whether the whole space was left out, because it was erased after the dump was written.
     pub is_erased_space: bool,
-    /// The erased patterns that [`Store::restore_including_erased`](crate::Store::restore_including_erased)
-    /// has brought back, other than those of an erased space.
+    /// The erased patterns that
+    /// [`Store::restore_including_erased`](crate::Store::restore_including_erased) has brought
+    /// back, other than those of an erased space.
     pub revived: BTreeSet<PatternId>,
     /// Whether that method may have brought back other erased data too, such as an earlier text.
     pub may_have_revived_others: bool,

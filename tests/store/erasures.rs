@@ -383,15 +383,7 @@ fn a_repair_from_an_old_backup_leaves_out_what_a_mark_names() {
     space.store().close();
     damage(&directory, b"tea");
     let space = Store::open(&directory).unwrap().space("default").unwrap();
-    assert!(
-        !space
-            .store()
-            .maintenance()
-            .repair()
-            .unwrap()
-            .lost
-            .is_empty()
-    );
+    assert_ne!(space.store().maintenance().repair().unwrap().lost, []);
     let tombstones = source.replication().tombstones().unwrap().unwrap();
     let mut marks = Vec::new();
     tombstones.dump(&mut marks).unwrap();

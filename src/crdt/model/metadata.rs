@@ -41,6 +41,7 @@ impl Metadata {
     pub fn from_stored(text: &str) -> Result<Self, Invalid> {
         let metadata = Self::within_limit(text)?;
         // The writer may have had a greater range of numbers.
+        #[allow(clippy::zero_sized_map_values)] // Only a map reads a JSON object.
         metadata.get::<BTreeMap<String, IgnoredAny>>()?;
         Ok(metadata)
     }

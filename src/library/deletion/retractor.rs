@@ -4,8 +4,8 @@
 //! has emptied, to undo what engines wrote before the erasure of a space, and to remove the copies
 //! of erased patterns. For a space without deletions and erasures, this costs one lookup.
 //!
-//! A passive read does none of that, and takes no lock that is held across a commit. It therefore also
-//! works on a full, read-only or stalled disk.
+//! A passive read does none of that, and takes no lock that is held across a commit. It therefore
+//! also works on a full, read-only or stalled disk.
 
 mod copies;
 mod emptied;

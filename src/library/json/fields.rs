@@ -34,8 +34,8 @@ impl Episode {
 #[serde(untagged, expecting = "a time must be a timestamp or a number")]
 pub enum Time {
     Text(String),
-    /// Unix time in seconds or milliseconds. With the feature `arbitrary_precision` of `serde_json`,
-    /// an untagged enum cannot read an `f64`.
+    /// Unix time in seconds or milliseconds. With the feature `arbitrary_precision` of
+    /// `serde_json`, an untagged enum cannot read an `f64`.
     Number(serde_json::Number),
 }
 

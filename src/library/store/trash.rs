@@ -418,7 +418,7 @@ impl Trash<'_> {
                 conflicts.push(self.with_conflict(restored, &tombstone.other_texts)?);
             }
         }
-        let changes = Observation::into_changes(observations)?.into();
+        let changes = Observation::into_changes(observations)?;
         self.space
             .call(|space| Call::undo_removal(space, changes, conflicts))?;
         Ok(true)

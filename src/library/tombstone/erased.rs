@@ -46,8 +46,8 @@ pub(super) fn markers_max() -> usize {
 /// The erased episodes of a space.
 ///
 /// Feeds drop them from reports. If a node that had not heard of the erasure writes them anyway,
-/// they are retracted: see `erased/copies.rs`. Until then, readers of beliefs hide them. The patterns that showed them at the time of the erasure are
-/// exempt from that: see `exemptions.rs`.
+/// they are retracted: see `erased/copies.rs`. Until then, readers of beliefs hide them. The
+/// patterns that showed them at the time of the erasure are exempt from that: see `exemptions.rs`.
 ///
 /// A value never changes, and shares its unchanged sentinels with the one that it was made from.
 #[derive(Clone, Default)]

@@ -127,9 +127,9 @@ impl ErasedSince {
         Ok(dots.any(|dot| self.marks.has_erased_history_of(dot)))
     }
 
-    /// Whether the text of a removed pattern may have been corrected before an erasure, judging by a
-    /// tombstone without a text. A correction replaces the entry of the text, and cites an episode.
-    /// A restore only does the former.
+    /// Whether the text of a removed pattern may have been corrected before an erasure, judging by
+    /// a tombstone without a text. A correction replaces the entry of the text, and cites an
+    /// episode. A restore only does the former.
     fn may_be_corrected(&self, dumped: &Pattern, entries: &Entries, tombstone: &Pattern) -> bool {
         let removed = Vec::from_iter(tombstone.episodes.iter().filter_map(source_of));
         let is_erased = |dot: &Dot| !removed.contains(dot) && self.marks.has_erased_history_of(dot);

@@ -76,9 +76,9 @@ impl Store {
     /// store's directory, or to memory if the disk is full. The file needs about as much disk space
     /// as the patterns will take in the store. The operating system deletes it, even after a crash.
     ///
-    /// Anything removed after the dump was written stays removed; see [`Store::restore`]. A backup's
-    /// space that was erased since is left out: see [`Loaded::is_erased_space`]. A load under another name
-    /// fails if the dump has patterns that were erased since.
+    /// Anything removed after the dump was written stays removed; see [`Store::restore`]. A
+    /// backup's space that was erased since is left out: see [`Loaded::is_erased_space`]. A load
+    /// under another name fails if the dump has patterns that were erased since.
     ///
     /// If the dump is from a copy of this store that is in use too, the store may
     /// [separate](crate::Maintenance::separate) from it, so that the confidences of both count.

@@ -55,8 +55,8 @@ pub struct Load {
     /// `diff FILE STORE`
     ///
     /// What was erased or removed forever stays out. In a space that shares nothing with the dump,
-    /// this is a plain load. Elsewhere, restored values are new events, so `diff` still lists their patterns afterwards. An engine's
-    /// next report can change its restored confidence.
+    /// this is a plain load. Elsewhere, restored values are new events, so `diff` still lists their
+    /// patterns afterwards. An engine's next report can change its restored confidence.
     #[arg(long, conflicts_with = "as_observations")]
     restore: bool,
     /// With --restore, also bring back the patterns and spaces that were erased or removed forever

@@ -190,7 +190,8 @@ impl Dumps<'_> {
             } else {
                 share_actors(&readable(self.store.versions_of(name))?, dumped)
             };
-        // An earlier restore may have copied an unrelated dump. With a mark, each pattern shows that.
+        // An earlier restore may have copied an unrelated dump. With a mark, each pattern shows
+        // that.
         if !is_related && (has_mark || self.mode == LoadMode::Load) {
             return Ok(false);
         }

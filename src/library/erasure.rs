@@ -36,7 +36,7 @@ pub use consilience_crdt::replica::ALL_PATTERNS;
 pub use list::{acknowledgements, share};
 #[cfg(feature = "internals")]
 pub use request::RETENTION_SECS;
-pub use request::{EVENTS_MAX, Erasure, ErasureIo, PATTERNS_MAX};
+pub use request::{EVENTS_MAX, Erasure, ErasureIo, KEYS_MAX, PATTERNS_MAX};
 pub use review::{Cleanup, Progress, Review};
 pub use stored::{add, current, parse_dot, plan_new, readable_in, space};
 pub use whole::{REMOVAL_BATCH, is_vacant};

@@ -342,6 +342,21 @@ fn an_erasure_reaches_a_concurrent_report_but_no_manual_write_or_exempt_pattern(
 }
 
 #[test]
+fn an_erasure_reaches_a_concurrent_report_that_only_changes_the_text() {
+    let nodes = [on_disk(), on_disk()];
+    let [(_, first), (_, second)] = &nodes;
+    report(second, "health", &["chat-1"], "coughs");
+    meet(first, second);
+    report(second, "health", &["chat-1"], "has asthma");
+    erase(first, "health");
+
+    meet(first, second);
+    for (directory, space) in &nodes {
+        assert_gone("asthma", directory, space);
+    }
+}
+
+#[test]
 fn a_store_that_has_erased_ids_or_its_whole_space_takes_nothing_from_an_unrelated_one() {
     for is_whole in [false, true] {
         let [erasing, other] = [node(), node()];

@@ -482,6 +482,11 @@ impl Cluster {
                 resume_roots(node.store()).unwrap();
             }
         }
+        // A node that carries out an erasure can find that it has to repeat the request.
+        for node in &self.nodes {
+            consilience::testing::finish_erasures(node.store()).unwrap();
+        }
+        self.pull_everywhere();
         self.oracle.have_all_met = true;
         for node in 0..NODES {
             self.perform((node, 0, Action::Check));

@@ -664,3 +664,97 @@ fn a_copy_that_arrives_just_before_a_restart_is_erased() {
         ],
     );
 }
+
+#[test]
+fn an_erasure_reaches_the_log_of_a_report_under_another_id_that_was_removed() {
+    run(
+        190_467,
+        &[
+            (2, 0, Learn(0)),
+            (2, 0, Learn(1)),
+            (0, 0, Learn(0)),
+            (1, 0, Learn(0)),
+            (1, 0, Learn(0)),
+            (1, 0, Overhear(43)),
+            (0, 0, RemoveBelief(0)),
+            (1, 0, EraseBelief(0)),
+        ],
+    );
+}
+
+#[test]
+fn an_erasure_reaches_the_log_of_a_report_under_another_id_that_was_dropped() {
+    run(
+        191_501,
+        &[
+            (1, 0, Learn(0)),
+            (1, 0, DropTenant),
+            (0, 0, Overhear(18)),
+            (0, 0, EraseBelief(0)),
+        ],
+    );
+}
+
+#[test]
+fn an_erasure_reaches_the_log_of_a_concurrent_quote() {
+    run(
+        190_523,
+        &[
+            (1, 0, Learn(0)),
+            (2, 0, Learn(0)),
+            (0, 0, Learn(1)),
+            (2, 0, Learn(0)),
+            (1, 0, Learn(0)),
+            (1, 0, Pull(0)),
+            (2, 0, Learn(1)),
+            (0, 0, ForgetMany(29)),
+            (0, 0, Learn(0)),
+            (1, 0, EraseBelief(1)),
+        ],
+    );
+}
+
+#[test]
+fn the_erasure_of_a_damaged_node_covers_what_it_has_lost() {
+    run(
+        190_109,
+        &[
+            (1, 0, WriteNote(0)),
+            (0, 0, WriteNote(1)),
+            (2, 0, Pull(0)),
+            (2, 0, Pull(1)),
+            (2, 0, LoseLogFileAndIndex(24)),
+            (2, 0, Pull(0)),
+            (2, 0, EraseTenant),
+        ],
+    );
+}
+
+#[test]
+fn an_erasure_reaches_the_log_of_a_report_under_another_id_that_was_deleted() {
+    run(
+        181_678,
+        &[
+            (2, 0, Learn(0)),
+            (0, 0, Overhear(24)),
+            (0, 0, Retain(1)),
+            (1, 0, DropTenant),
+            (1, 0, AddTenant(2)),
+            (1, 0, EraseBelief(0)),
+        ],
+    );
+}
+
+#[test]
+fn a_report_need_not_heal_what_is_older_than_a_failed_erasure() {
+    run(
+        191_756,
+        &[
+            (2, 0, Check),
+            (2, 0, Learn(0)),
+            (2, 1, LoseLogFile(3)),
+            (2, 0, Repair),
+            (2, 0, EraseTenant),
+        ],
+    );
+}

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
-use self::copies::Copies;
+use self::copies::{Copies, erase_former_copies};
 use self::emptied::{Emptied, must_disappear};
 use self::sentinels::Sentinels;
 pub use self::space_erasure::{EngineWrites, SpaceErasure};
@@ -100,8 +100,8 @@ impl Retractor {
         let is_recent = |at| (at..at + RETRY_DELAY).contains(&environment::now());
         if !progress.failed_at.is_some_and(is_recent) {
             // A command on the fast open path must not have to read the whole space.
-            let may_have_copies = !self.writer.is_fast_path() || self.has_changed(space);
-            let _ = progress.attempt(&watched, &self.writer, may_have_copies);
+            let seeks_copies = !self.writer.is_fast_path() || self.has_changed(space);
+            let _ = progress.attempt(&watched, &self.writer, seeks_copies);
         }
         Ok(())
     }
@@ -136,7 +136,7 @@ impl Retractor {
         let erase = |space: &SpaceName| -> Result<()> {
             if self.has_changed(space)
                 && let Some(watched) = self.watched(space)
-                && watched.sentinels.header(&self.writer)?.has_marks
+                && watched.may_have_copies(&self.writer)?
             {
                 let copies = &mut lock(&watched.progress).copies;
                 copies.erase(&watched.series, &watched.sentinels, &self.writer)?;
@@ -202,9 +202,15 @@ impl Retractor {
     /// Prepares all spaces for a rewrite of the log, which copies whatever is still stored. Tries
     /// every space, even one whose write has just failed, and returns the first error.
     pub fn before_rewrite(&self) -> Result<()> {
-        let retract = |space: &SpaceName| match self.load(space, ReadMode::MayWrite)? {
-            Some(watched) => lock(&watched.progress).attempt(&watched, &self.writer, true),
-            None => Ok(()),
+        let retract = |space: &SpaceName| {
+            let Some(watched) = self.load(space, ReadMode::MayWrite)? else {
+                return Ok(());
+            };
+            if watched.may_have_copies(&self.writer)? {
+                let erased = watched.sentinels.erased(&self.writer)?;
+                erase_former_copies(space, &erased, &self.writer)?;
+            }
+            lock(&watched.progress).attempt(&watched, &self.writer, true)
         };
         let mut result = Ok(());
         for space in self.writer.spaces() {
@@ -347,14 +353,20 @@ impl Retractor {
     }
 }
 
+impl Watched {
+    /// Whether this is a replicated space in which an erasure has left a mark.
+    fn may_have_copies(&self, writer: &Writer) -> Result<bool> {
+        Ok(self.is_main && !self.space.is_local() && self.sentinels.header(writer)?.has_marks)
+    }
+}
+
 impl Progress {
     /// Like [`Progress::update`], but records a failure, and logs the first of a series. With
-    /// `may_have_copies`, also removes the copies of erased patterns.
-    fn attempt(&mut self, watched: &Watched, writer: &Writer, may_have_copies: bool) -> Result<()> {
+    /// `seeks_copies`, also removes the copies of erased patterns.
+    fn attempt(&mut self, watched: &Watched, writer: &Writer, seeks_copies: bool) -> Result<()> {
         let mut update = || {
             self.update(watched, writer)?;
-            let is_replicated = watched.is_main && !watched.space.is_local();
-            if may_have_copies && is_replicated && watched.sentinels.header(writer)?.has_marks {
+            if seeks_copies && watched.may_have_copies(writer)? {
                 self.copies
                     .erase(&watched.series, &watched.sentinels, writer)?;
             }

@@ -392,8 +392,9 @@ impl Assignments<'_> {
                 !cited.contains(episode)
                     && !self.tombstone_index.is_retracted(episode, &id, embedding)
             });
-            // A deletion may have undone this pattern, and would do so after every report.
-            if stored.is_none() && had_episodes && new.episodes.is_empty() {
+            // A deletion or an erasure may have undone this pattern, and would after every report.
+            let is_erased = || self.tombstone_index.erased().marks().names(&id);
+            if stored.is_none() && new.episodes.is_empty() && (had_episodes || is_erased()) {
                 continue;
             }
             if let Some(stored) = stored {

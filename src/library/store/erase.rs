@@ -13,7 +13,7 @@ use consilience_crdt::model::{self, Change, EpisodeId, PatternId, SpaceName};
 use super::handle::Store;
 use super::space::{Space, parse_ids, timestamped};
 use super::transport::Versions;
-use crate::erasure::{ALL_PATTERNS, Erasure, PATTERNS_MAX, REMOVAL_BATCH};
+use crate::erasure::{ALL_PATTERNS, Erasure, KEYS_MAX, PATTERNS_MAX, REMOVAL_BATCH};
 use crate::platform::environment;
 use crate::process::ErasedNode;
 use crate::process::{Call, NetworkCall};
@@ -57,7 +57,8 @@ impl Space {
     /// contain a password.
     ///
     /// A node whose log has a record of the patterns rewrites the log, which drops the
-    /// [history](crate::Inspector::history) of all its patterns. Every node rebuilds its indexes.
+    /// [history](crate::Inspector::history) of all its patterns. If engines write to the space, so
+    /// does a node whose log has any removal from that space. Every node rebuilds its indexes.
     ///
     /// The local erasure always runs to completion. The call then waits up to `timeout` for the
     /// other connected nodes. Offline nodes erase the patterns when they reconnect. Returns the
@@ -237,15 +238,19 @@ impl Space {
         }
 
         let (mark, is_tracked) = self.begin_mark(ids, extent)?;
-        if is_tracked {
-            self.record_erased_episodes(ids)?;
-        }
+        let has_episodes = is_tracked && self.record_erased_episodes(ids)?;
         if ids.is_empty() {
             self.complete_mark(mark)?;
         }
         let mut erasure = self.remove_to_erase(ids, extent, mark)?;
         if extent == Extent::History {
             erasure.keys = vec![ALL_PATTERNS];
+        } else if has_episodes
+            && erasure.keys.len() < KEYS_MAX
+            && self.replication().versions()?.has_engine_writes()
+        {
+            // Another engine may have quoted them under another id, which only a log still shows.
+            erasure.keys.insert(0, ALL_PATTERNS);
         }
 
         let requests = self.submit(erasure)?;
@@ -308,7 +313,8 @@ impl Space {
     }
 
     /// Keeps feeds from storing the episodes of these patterns and of their tombstones again.
-    fn record_erased_episodes(&self, ids: &BTreeSet<PatternId>) -> Result<()> {
+    /// Returns whether there are any.
+    fn record_erased_episodes(&self, ids: &BTreeSet<PatternId>) -> Result<bool> {
         let tombstones = self.tombstone_space();
         let index = self.tombstone_index()?;
         let mut episodes = BTreeSet::new();
@@ -333,7 +339,7 @@ impl Space {
             }
         }
         if episodes.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
 
         let others = self.shared_episodes(index.erased(), ids, &episodes)?;
@@ -345,7 +351,7 @@ impl Space {
         {
             tombstones.change(update)?;
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Finds what other patterns share with `ids`, whose `episodes` are about to be erased.

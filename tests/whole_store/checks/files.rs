@@ -29,10 +29,7 @@ pub fn check_files(
             Subject::Note(_) => oracle.trashed.contains(&episode),
             _ => !is_traceless,
         };
-        // A copy whose episode was deleted first stays in the logs until their next compaction.
-        let are_copies_erased =
-            oracle.have_all_met && !binding.contains(&(Promise::Forgotten, episode));
-        if are_copies_erased || !may_be_copied {
+        if oracle.have_all_met || !may_be_copied {
             texts.push(words_of(episode));
         }
         texts.extend(is_traceless.then(|| id_of(episode)));

@@ -342,6 +342,7 @@ impl Cluster {
             all.iter()
                 .filter(|episode| binding.contains(&(Removed, **episode))),
         );
+        self.waive_lost(node, &all);
         self.begin_deletion(node, tenant, &seen)?;
         self.oracle.begin_erasure(&seen);
         let space = self.nodes[node].space(tenant)?;
@@ -365,6 +366,7 @@ impl Cluster {
             seen.extend(self.episodes_in_note(node, tenant, topic)?);
             self.waive_for_erasure(tenant, topic);
         }
+        self.waive_lost(node, &self.oracle.episodes_of(tenant, None));
         self.begin_deletion(node, tenant, &seen)?;
         let cited = self.episodes_in_beliefs(node, tenant)?;
         self.handle(node, &cited);
@@ -381,6 +383,13 @@ impl Cluster {
             self.end_revival(node, tenant, topic)?;
         }
         Ok(())
+    }
+
+    /// The erasure of a damaged node also covers what it has received and lost, which no read shows.
+    fn waive_lost(&mut self, node: usize, episodes: &[usize]) {
+        if !self.is_sound(node) {
+            self.oracle.waive(&[Kept, CitedAgain], episodes);
+        }
     }
 
     pub(super) fn retract(&mut self, node: usize, tenant: usize, choice: usize) -> Result {

@@ -7,7 +7,7 @@ use consilience::Error;
 use super::Cluster;
 use crate::whole_store::checks::episodes_of;
 use crate::whole_store::oracle::{Subject, number_of};
-use crate::whole_store::plan::{TENANTS, TOPICS};
+use crate::whole_store::plan::{Action, TENANTS, TOPICS};
 
 type Result<T = ()> = std::result::Result<T, Error>;
 
@@ -69,7 +69,11 @@ impl Cluster {
             let Subject::Topic(topic) = self.oracle.episodes[episode].subject else {
                 return false;
             };
+            // Feeds drop what is older than an erasure of the tenant, even one that has failed.
+            let since = usize::try_from(self.oracle.episodes[episode].step).unwrap();
+            let mut later = self.performed.iter().skip(since);
             node.found.contains(&episode)
+                && !later.any(|step| (step.1, step.2) == (tenant, Action::EraseTenant))
                 && (admitted.contains(id) || !self.removals.contains_key(&(tenant, topic)))
         };
 

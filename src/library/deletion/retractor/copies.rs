@@ -7,13 +7,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use consilience_crdt::model::PatternId;
+use consilience_crdt::model::codec::Sequence;
+use consilience_crdt::model::{Content, EpisodeId, Event, PatternId, Quote, SpaceName};
+use crdts::CmRDT;
 
 use super::sentinels::Sentinels;
 use crate::deletion::continuations::StoredSeries;
 use crate::erasure::REMOVAL_BATCH;
 use crate::tombstone::{EngineCopy, Erased, has_engine_writes, is_sentinel};
-use crate::writer::{Cursor, Result, Writer};
+use crate::writer::{Cursor, Error, ErrorKind, Result, Writer};
 
 #[derive(Default)]
 pub struct Copies {
@@ -66,6 +68,43 @@ impl Copies {
     }
 }
 
+/// Asks all nodes to rewrite their logs if an engine of this node has made a copy that is already
+/// gone. Its events may have reached a node that had finished the erasure. Call this before the
+/// log is rewritten, which drops those events.
+pub fn erase_former_copies(space: &SpaceName, erased: &Erased, writer: &Writer) -> Result<()> {
+    let own = writer.id();
+    let mut versions = erased.marks().seen_by_any();
+    while erased.has_erasures() {
+        let since = versions.clone();
+        let events = writer.inspect(space, move |replica| replica.events_since(&since))?;
+        let Some(events) = events.filter(|events| !events.is_empty()) else {
+            break;
+        };
+        for event in Sequence::<Event>::new(&events) {
+            let event = event.map_err(|error| Error::wrap(ErrorKind::Damaged, error))?;
+            versions.apply(event.dot.clone().into());
+            let is_own = matches!(event.writes.signature(), Some((_, author)) if author == own);
+            let mut cited = event.writes.episodes;
+            let quotes = event.contents.iter().filter_map(|content| match content {
+                Content::Text(text) => EpisodeId::new(&Quote::parse(text)?.episode).ok(),
+                _ => None,
+            });
+            cited.extend(quotes);
+            cited.retain(|episode| {
+                is_own && event.dot.actor.is_engine() && erased.contains(episode)
+            });
+            if cited.is_empty() {
+                continue;
+            }
+            let stored = writer.get_readable(space, &event.pattern)?;
+            if stored.is_none_or(|stored| !cited.is_subset(&stored.episodes)) {
+                return writer.request_rewrite(space.clone());
+            }
+        }
+    }
+    Ok(())
+}
+
 fn find_engine_copies(
     series: &StoredSeries,
     erased: &Erased,
@@ -88,7 +127,7 @@ fn find_engine_copies(
     for (id, edit) in writer.edits(space, &changed, since) {
         // A removal can take the manual citation that has protected an episode.
         let mut episodes = edit.added.iter().chain(&edit.removed);
-        if !episodes.any(|episode| erased.contains(episode)) {
+        if edit.episode_count > 0 && !episodes.any(|episode| erased.contains(episode)) {
             changed.remove(&id);
         }
     }
@@ -100,7 +139,7 @@ fn find_engine_copies(
         let retracted = erased
             .engine_copy(&part)
             .map_or_default(|copy| copy.episodes);
-        Ok(part.episodes.len() > retracted.len())
+        Ok(!part.episodes.is_subset(&retracted))
     };
     let mut copies = Vec::new();
     for id in changed {

@@ -5,7 +5,7 @@
 //!
 //! - A removal copies the pattern to its tombstone, along with the dots of some of its entries. The
 //!   tombstone goes if the erasure has removed one of those entries.
-//! - An engine cites erased episodes. They are retracted unless the pattern is exempt, and what
+//! - An engine cites or quotes erased episodes. They are retracted unless the pattern is exempt, and what
 //!   only engines have written goes with the last of them.
 //!
 //! Manual writes to the pattern always stay. Telling them from wanted ones would take clocks.
@@ -29,7 +29,8 @@ pub struct EngineCopy {
 }
 
 impl Erased {
-    /// Finds the erased episodes that only engines cite in a pattern, unless it is exempt.
+    /// Finds the erased episodes that only engines cite or quote in a pattern, unless it is exempt.
+    /// What engines have left of an erased pattern is a copy even without any episode.
     pub fn engine_copy(&self, pattern: &Pattern) -> Option<EngineCopy> {
         if !self.has_erasures {
             return None;
@@ -40,10 +41,17 @@ impl Erased {
                 && self.contains(episode)
                 && !exemption.contains(episode)
         };
-        let episodes: BTreeSet<_> = pattern.episodes.iter().filter(is_erased).cloned().collect();
+        let quoted = pattern.quoted_episodes();
+        let named = pattern.episodes.iter().chain(&quoted);
+        let episodes: BTreeSet<_> = named.filter(is_erased).cloned().collect();
+        // A pattern that deletions have emptied may only be catching up: see `writer/deletions.rs`.
+        let is_remainder = pattern.episodes.is_empty()
+            && !pattern.sources.has_manual_writes
+            && self.marks.names(&pattern.id)
+            && !self.had_episodes_deleted(&pattern.id);
         let is_quote = |text: &&Text| !Quote::is_allowed(text, |id| !episodes.contains(id));
         let quotes = pattern.texts().filter(is_quote).cloned().collect();
-        (!episodes.is_empty()).then(|| EngineCopy {
+        (is_remainder || !episodes.is_empty()).then(|| EngineCopy {
             pattern: pattern.id.clone(),
             episodes,
             quotes,
@@ -63,21 +71,15 @@ impl Erased {
         let automatic: Entries = automatic.into_iter().map(cloned).collect();
 
         let cited = automatic.episodes();
-        if cited.is_disjoint(&copy.episodes) {
-            return None;
-        }
         let has_content =
             |(_, entry): &(&Dot, &Entry)| !entry.episodes.is_empty() || entry.description.is_some();
         let is_needed = manual.iter().any(has_content) && !self.marks.names(id);
-        if cited.is_subset(&copy.episodes) && !copy.is_continued && !is_needed {
-            return Some(removing(automatic.iter().map(|(dot, _)| dot)));
-        }
-        Some(Planned::retract(
-            id,
-            &automatic,
-            &copy.episodes,
-            &copy.quotes,
-        ))
+        let plan = if cited.is_subset(&copy.episodes) && !copy.is_continued && !is_needed {
+            removing(automatic.iter().map(|(dot, _)| dot))
+        } else {
+            Planned::retract(id, &automatic, &copy.episodes, &copy.quotes)
+        };
+        (!plan.removes.is_empty()).then_some(plan)
     }
 
     /// Plans the event that removes erased content from the tombstone with these `entries`. A

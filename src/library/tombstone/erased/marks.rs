@@ -216,6 +216,15 @@ impl Marks {
         marks.any(|mark| mark.extent == Extent::History && self.has_seen(mark, dot))
     }
 
+    /// Returns the events that any erasure has seen.
+    pub fn seen_by_any(&self) -> Versions {
+        let mut seen = Versions::default();
+        for mark in self.all.values() {
+            seen.merge(mark.advanced.clone());
+        }
+        seen
+    }
+
     /// Returns what a repair of the space must not restore.
     pub fn for_repair(&self) -> impl Iterator<Item = replica::Erased> {
         let complete = self.all.values().filter(|mark| mark.is_complete);

@@ -115,6 +115,11 @@ impl Writer {
         })
     }
 
+    /// Asks all nodes to erase what was removed from a space and from its tombstones.
+    pub fn request_rewrite(&self, space: SpaceName) -> Result<()> {
+        self.wait(OWN_COMMIT, move |writer| writer.request_rewrite(&space))
+    }
+
     /// Removes what engines have copied from erased patterns, and the erased content of the
     /// tombstones with these ids. The same commit asks all nodes to rewrite their logs.
     pub fn erase_copies(

@@ -758,3 +758,16 @@ fn a_report_need_not_heal_what_is_older_than_a_failed_erasure() {
         ],
     );
 }
+
+#[test]
+fn a_node_finds_its_former_copy_although_its_log_lacks_the_events_of_others() {
+    run(
+        200_871,
+        &[
+            (1, 1, Learn(0)),
+            (0, 1, Overhear(26)),
+            (0, 1, EraseBelief(0)),
+            (2, 1, ForgetMany(2)),
+        ],
+    );
+}

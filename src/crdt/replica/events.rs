@@ -44,6 +44,18 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.with_contents(&events).map(Some)
     }
 
+    /// Returns the next batch of the encoded events from position `from` on that are not included
+    /// in `versions`, and the position after it. Events that the log no longer has are left out.
+    pub fn logged_events(
+        &self,
+        versions: &Versions,
+        from: Position,
+    ) -> Result<(Vec<u8>, Position)> {
+        let mut range = self.storage.first_missing(versions).max(from)..self.storage.log_end();
+        let (events, _) = self.next_events(versions, &mut range)?;
+        Ok((events, range.start))
+    }
+
     /// Reads about one frame of events not included in `versions`, advancing the start of `range`.
     /// The flag is true if reading stopped at a damaged record.
     pub(super) fn next_events(

@@ -190,7 +190,7 @@ impl Files {
             review.is_due() && self.writer.may_have_data_of(review.erased_spaces())?;
 
         // The requests that are due concern other data, so they need not wait for a retraction.
-        if is_affected && let Err(error) = self.retractor.before_rewrite() {
+        if is_affected && let Err(error) = self.retractor.before_rewrite(review.erased_spaces()) {
             tracing::warn!(%error, "the rewritten log may keep deleted episodes");
         }
         review.carry_out(&mut &self.writer, |writer, cleanup| {

@@ -201,12 +201,13 @@ impl Retractor {
 
     /// Prepares all spaces for a rewrite of the log, which copies whatever is still stored. Tries
     /// every space, even one whose write has just failed, and returns the first error.
-    pub fn before_rewrite(&self) -> Result<()> {
+    /// `is_erased` selects the spaces whose erasure is the reason for the rewrite.
+    pub fn before_rewrite(&self, is_erased: impl Fn(&SpaceName) -> bool) -> Result<()> {
         let retract = |space: &SpaceName| {
             let Some(watched) = self.load(space, ReadMode::MayWrite)? else {
                 return Ok(());
             };
-            if watched.may_have_copies(&self.writer)? {
+            if is_erased(space) && watched.may_have_copies(&self.writer)? {
                 let erased = watched.sentinels.erased(&self.writer)?;
                 erase_former_copies(space, &erased, &self.writer)?;
             }

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use consilience_crdt::model::codec::Sequence;
 use consilience_crdt::model::{Content, EpisodeId, Event, PatternId, Quote, SpaceName};
-use crdts::CmRDT;
+use crdts::CvRDT;
 
 use super::sentinels::Sentinels;
 use crate::deletion::continuations::StoredSeries;
 use crate::erasure::REMOVAL_BATCH;
 use crate::tombstone::{EngineCopy, Erased, has_engine_writes, is_sentinel};
-use crate::writer::{Cursor, Error, ErrorKind, Result, Writer};
+use crate::writer::{Cursor, Error, ErrorKind, Result, SpaceReplica, Writer};
 
 #[derive(Default)]
 pub struct Copies {
@@ -72,37 +72,52 @@ impl Copies {
 /// gone. Its events may have reached a node that had finished the erasure. Call this before the
 /// log is rewritten, which drops those events.
 pub fn erase_former_copies(space: &SpaceName, erased: &Erased, writer: &Writer) -> Result<()> {
-    let own = writer.id();
-    let mut versions = erased.marks().seen_by_any();
-    while erased.has_erasures() {
-        let since = versions.clone();
-        let events = writer.inspect(space, move |replica| replica.events_since(&since))?;
-        let Some(events) = events.filter(|events| !events.is_empty()) else {
-            break;
-        };
+    if !erased.has_erasures() {
+        return Ok(());
+    }
+    let mut known = writer.inspect(space, |replica| Ok(replica.versions().clone()))?;
+    known.dots.retain(|actor, _| !actor.is_engine());
+    known.merge(erased.marks().seen_by_any());
+
+    let mut position = 0;
+    loop {
+        let known = known.clone();
+        let read = move |replica: &mut SpaceReplica| replica.logged_events(&known, position);
+        let (events, next) = writer.inspect(space, read)?;
+        if events.is_empty() {
+            return Ok(());
+        }
         for event in Sequence::<Event>::new(&events) {
             let event = event.map_err(|error| Error::wrap(ErrorKind::Damaged, error))?;
-            versions.apply(event.dot.clone().into());
-            let is_own = matches!(event.writes.signature(), Some((_, author)) if author == own);
-            let mut cited = event.writes.episodes;
-            let quotes = event.contents.iter().filter_map(|content| match content {
-                Content::Text(text) => EpisodeId::new(&Quote::parse(text)?.episode).ok(),
-                _ => None,
-            });
-            cited.extend(quotes);
-            cited.retain(|episode| {
-                is_own && event.dot.actor.is_engine() && erased.contains(episode)
-            });
-            if cited.is_empty() {
-                continue;
-            }
-            let stored = writer.get_readable(space, &event.pattern)?;
-            if stored.is_none_or(|stored| !cited.is_subset(&stored.episodes)) {
+            if event.dot.actor.is_engine() && is_former_copy(event, space, erased, writer)? {
                 return writer.request_rewrite(space.clone());
             }
         }
+        position = next;
     }
-    Ok(())
+}
+
+/// Whether this node has cited or quoted an erased episode in an event, and no longer does.
+fn is_former_copy(
+    event: Event,
+    space: &SpaceName,
+    erased: &Erased,
+    writer: &Writer,
+) -> Result<bool> {
+    if !matches!(event.writes.signature(), Some((_, author)) if author == writer.id()) {
+        return Ok(false);
+    }
+    let mut named = event.writes.episodes;
+    named.extend(event.contents.iter().filter_map(|content| match content {
+        Content::Text(text) => EpisodeId::new(&Quote::parse(text)?.episode).ok(),
+        _ => None,
+    }));
+    named.retain(|episode| erased.contains(episode));
+    if named.is_empty() {
+        return Ok(false);
+    }
+    let stored = writer.get_readable(space, &event.pattern)?;
+    Ok(stored.is_none_or(|stored| !named.is_subset(&stored.episodes)))
 }
 
 fn find_engine_copies(

@@ -41,8 +41,8 @@ impl Erased {
                 && self.contains(episode)
                 && !exemption.contains(episode)
         };
-        let quoted = pattern.quoted_episodes();
-        let named = pattern.episodes.iter().chain(&quoted);
+        let in_texts = pattern.quoted_episodes();
+        let named = pattern.episodes.iter().chain(&in_texts);
         let episodes: BTreeSet<_> = named.filter(is_erased).cloned().collect();
         // A pattern that deletions have emptied may only be catching up: see `writer/deletions.rs`.
         let is_remainder = pattern.episodes.is_empty()

@@ -191,7 +191,7 @@ fn check(configuration: Configuration) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "slow, but part of .ci/run"]
+#[ignore = "slow"]
 fn the_work_of_one_tenant_does_not_grow_with_the_others() {
     let _guard = exclusive();
     let failures: Vec<_> = Configuration::ALL.into_iter().flat_map(check).collect();

@@ -372,7 +372,7 @@ fn new_spaces_reach_their_nodes_although_lists_are_cut_and_late() {
 
 /// A drop that loses writes can take more than a hundred of these histories to show.
 #[test]
-#[ignore = "slow, but part of .ci/run"]
+#[ignore = "slow"]
 fn spaces_that_are_added_and_dropped_lose_no_write_in_many_histories() {
     for seed in seeds(200, 200) {
         assert_rebalances(sign_ups(seed));

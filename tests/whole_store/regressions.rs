@@ -760,7 +760,7 @@ fn a_report_need_not_heal_what_is_older_than_a_failed_erasure() {
 }
 
 #[test]
-fn a_node_finds_its_former_copy_although_its_log_lacks_the_events_of_others() {
+fn an_erasure_reaches_the_log_of_a_deleted_report_although_its_author_has_an_incomplete_log() {
     run(
         200_871,
         &[

@@ -44,8 +44,11 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.with_contents(&events).map(Some)
     }
 
-    /// Returns the next batch of the encoded events from position `from` on that are not included
-    /// in `versions`, and the position after it. Events that the log no longer has are left out.
+    /// Reads the log from position `from`, and returns a batch of encoded events that are not
+    /// included in `versions`, with the position at which to continue.
+    ///
+    /// Unlike [`Replica::events_since`], this accepts a log that lacks some of those events. The
+    /// batch is empty at the end of the log, and at a damaged record.
     pub fn logged_events(
         &self,
         versions: &Versions,

@@ -86,7 +86,8 @@ impl BeliefSummary {
     ///
     /// If a member has more than 256, they are read from the store. The result can then be newer
     /// than the summary, and is empty if the belief has since been removed. That read fails if the
-    /// store is closed, the space was dropped, or a member is damaged. It never returns only a part.
+    /// store is closed, the space was dropped, or a member is damaged. It never returns only a
+    /// part.
     pub fn episodes(&self) -> Result<BTreeSet<EpisodeId>> {
         let needs_store = self.members.iter().any(|member| !member.is_whole());
         let is_read = |member: &&Member| needs_store && member.origin != Origin::Unsaved;

@@ -1,8 +1,8 @@
 //! [`ServedBeliefs`]: a feed, and the summaries of the beliefs that its engine serves.
 //!
 //! The list is rebuilt when the beliefs have changed. A report that cannot be stored is kept in
-//! memory and overlaid on the stored beliefs. The overlay is filtered against the tombstones at each
-//! rebuild, and is left out if that fails, so a storage error never reveals a removed pattern.
+//! memory and overlaid on the stored beliefs. The overlay is filtered against the tombstones at
+//! each rebuild, and is left out if that fails, so a storage error never reveals a removed pattern.
 
 use std::mem;
 use std::sync::{Arc, Mutex};

@@ -82,7 +82,8 @@ impl Tenant {
     /// [`quote_episodes`](crate::ConnectionSettings::quote_episodes) is set.
     ///
     /// Failures are also logged and counted in the metrics. A run that could not be stored is
-    /// [listed from memory and retried](crate::CachedFeed::report), unless the tenant has no space yet.
+    /// [listed from memory and retried](crate::CachedFeed::report), unless the tenant has no space
+    /// yet.
     pub fn report(
         &self,
         run: impl IntoIterator<Item = Observation, IntoIter: Clone>,

@@ -53,8 +53,9 @@ pub(super) fn take(contents: &mut [Option<Content>], place: Place) -> io::Result
         .ok_or_else(|| damaged("the log record has no such embedding or text"))
 }
 
-/// A [`Record`](consilience_crdt::replica::Record) that decodes only embeddings and texts, because the other fields dominate decoding
-/// time. Fields are encoded by position, so only their order has to match.
+/// A [`Record`](consilience_crdt::replica::Record) that decodes only embeddings and texts, because
+/// the other fields dominate decoding time. Fields are encoded by position, so only their order has
+/// to match.
 #[derive(Deserialize)]
 enum Partial {
     Event(Event, Skipped),

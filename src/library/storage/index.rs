@@ -89,8 +89,8 @@ pub struct BlockLimits {
 impl BlockLimits {
     /// About 20 entries or 100 episodes, which take microseconds to rewrite.
     const PATTERN_MIN: usize = 8 * 1024;
-    /// sled reads and rewrites up to 16 rows at a time, so larger rows add I/O to an update. Smaller
-    /// ones save no CPU time, and take more disk space.
+    /// sled reads and rewrites up to 16 rows at a time, so larger rows add I/O to an update.
+    /// Smaller ones save no CPU time, and take more disk space.
     const BLOCK_MAX: usize = 32;
 
     fn current() -> Self {

@@ -101,8 +101,8 @@ impl SpaceStorage {
         lock(&self.disk).read_events(&key, |events| events.hash(dot.counter))
     }
 
-    /// Fails, and marks the index for a rebuild, unless the table, the shared counts and the samples
-    /// follow from the patterns. Takes time in proportion to the episodes of the space.
+    /// Fails, and marks the index for a rebuild, unless the table, the shared counts and the
+    /// samples follow from the patterns. Takes time in proportion to the episodes of the space.
     pub fn check_derived_rows(&self) -> io::Result<()> {
         lock(&self.disk).with_pattern(self.number, &Key::default(), |rows, context, _| {
             if !corrections(rows.space, context.name)?.is_empty() {

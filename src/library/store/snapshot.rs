@@ -21,7 +21,8 @@ use crate::writer::{ErrorKind, Result, lock};
 
 /// Reading a pattern with this many episodes again is as fast as finding out what has changed.
 const REREAD_EPISODES_MAX: usize = 32;
-/// The estimated bytes of an episode in memory: its id, and its place in a pattern and in a summary.
+/// The estimated bytes of an episode in memory: its id, and its place in a pattern and in a
+/// summary.
 const EPISODE_BYTES: usize = 120;
 /// The estimated bytes of a pattern and its summary, without embeddings, texts and episodes.
 const PATTERN_BYTES: usize = 2048;
@@ -99,7 +100,8 @@ impl Space {
         Some(*size.get_or_insert_with(|| patterns.values().map(|each| memory_size(each)).sum()))
     }
 
-    /// Empties the view and that of the tombstones, unless it is locked. Returns whether it is empty.
+    /// Empties the view and that of the tombstones, unless it is locked. Returns whether it is
+    /// empty.
     pub(crate) fn release_view(&self) -> bool {
         let view = lock(self.store.views())
             .entry(self.name.clone())

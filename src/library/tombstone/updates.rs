@@ -27,8 +27,8 @@ const SOURCES_MAX: usize = 8;
 /// Reads a changed pattern and its tombstone. Each is `None` if it is missing or unreadable.
 ///
 /// Given the episodes that are `sought`, a result only needs those, the
-/// [flags](super::is_flag) and [`ANY_EVIDENCE`], unless it is nearly full. A write to a large pattern
-/// then costs no more than any other.
+/// [flags](super::is_flag) and [`ANY_EVIDENCE`], unless it is nearly full. A write to a large
+/// pattern then costs no more than any other.
 pub trait Source {
     /// Reads the pattern.
     fn pattern(&mut self, sought: Option<&BTreeSet<EpisodeId>>) -> Option<Pattern>;

@@ -135,8 +135,9 @@ impl<'a> Restorable<'a> {
         Ok(Some(pattern))
     }
 
-    /// Removes the deleted episodes and their quotes from a pattern, so that they are not written to
-    /// the log again, and likewise the erased ones that engines cite. Returns whether it had any.
+    /// Removes the deleted episodes and their quotes from a pattern, so that they are not written
+    /// to the log again, and likewise the erased ones that engines cite. Returns whether it had
+    /// any.
     fn drop_deleted(&self, pattern: &mut Pattern) -> Result<bool> {
         let erased = self.destination.erased();
         let mut deleted = BTreeSet::new();

@@ -385,7 +385,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// The erasure of a damaged node also covers what it has received and lost, which no read shows.
+    /// The erasure of a damaged node also covers what it has received and lost, which no read
+    /// shows.
     fn waive_lost(&mut self, node: usize, episodes: &[usize]) {
         if !self.is_sound(node) {
             self.oracle.waive(&[Kept, CitedAgain], episodes);

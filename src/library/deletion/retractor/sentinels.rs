@@ -1,5 +1,5 @@
-//! A copy in memory of the sentinels of one tombstone space, apart from the deletions that its table
-//! has. Loading them writes nothing.
+//! A copy in memory of the sentinels of one tombstone space, apart from the deletions that its
+//! table has. Loading them writes nothing.
 
 use std::sync::{Arc, Mutex};
 

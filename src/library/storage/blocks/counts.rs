@@ -1,8 +1,8 @@
 //! The shared counts, which give the exact number of episodes in any group of patterns.
 //!
 //! Each set of two or more patterns has a row with the number of episodes that exactly these
-//! patterns cite, unless that is 0. The key ends with the sorted owners. The count of a group is the
-//! sum of its members' counts, minus `count × (members in the set − 1)` for each such row.
+//! patterns cite, unless that is 0. The key ends with the sorted owners. The count of a group is
+//! the sum of its members' counts, minus `count × (members in the set − 1)` for each such row.
 
 use std::collections::BTreeMap;
 use std::io;

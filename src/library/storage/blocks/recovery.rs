@@ -1,8 +1,8 @@
 //! Repairs the rows of episodes that a crash has left half written, before the log is replayed.
 //!
 //! A crash keeps a prefix of a commit in key order. The fingerprint of the log comes first and the
-//! position last, so only the records between the two can be half applied, and the steps of a merge.
-//! The replay repeats only the records after the position, so older pairs have to survive:
+//! position last, so only the records between the two can be half applied, and the steps of a
+//! merge. The replay repeats only the records after the position, so older pairs have to survive:
 //!
 //! - All blocks sort before all heads. A pattern that has just become large keeps its single row
 //!   until its blocks are complete.

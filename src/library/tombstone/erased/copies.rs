@@ -5,8 +5,8 @@
 //!
 //! - A removal copies the pattern to its tombstone, along with the dots of some of its entries. The
 //!   tombstone goes if the erasure has removed one of those entries.
-//! - An engine cites or quotes erased episodes. They are retracted unless the pattern is exempt, and what
-//!   only engines have written goes with the last of them.
+//! - An engine cites or quotes erased episodes. They are retracted unless the pattern is exempt,
+//!   and what only engines have written goes with the last of them.
 //!
 //! Manual writes to the pattern always stay. Telling them from wanted ones would take clocks.
 

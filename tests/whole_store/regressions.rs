@@ -771,3 +771,27 @@ fn an_erasure_reaches_the_log_of_a_deleted_report_although_its_author_has_an_inc
         ],
     );
 }
+
+#[test]
+fn a_retraction_from_a_continuation_without_an_embedding_lasts() {
+    run(
+        182_432,
+        &[
+            (1, 0, Learn(0)),
+            (2, 0, Pull(1)),
+            (2, 0, Learn(0)),
+            (2, 0, Learn(0)),
+            (1, 0, Pull(2)),
+            (2, 0, Learn(0)),
+            (1, 0, RemoveBelief(0)),
+            (2, 0, Learn(0)),
+            (1, 0, Pull(2)),
+            (2, 0, Learn(0)),
+            (0, 0, Pull(1)),
+            (0, 0, Learn(0)),
+            (0, 0, Pull(2)),
+            (1, 0, Pull(0)),
+            (1, 0, Retract(56)),
+        ],
+    );
+}

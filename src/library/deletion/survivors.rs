@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use consilience_crdt::model::{Change, Key, Pattern, PatternId, Snapshot, SpaceName};
+use consilience_crdt::model::{Change, Key, Part, Pattern, PatternId, Snapshot, SpaceName};
 
 use super::retractor::Retractor;
 use crate::search::{PatternSelection, Search};
@@ -156,7 +156,11 @@ impl Lookup<'_> {
                 updates.extend(self.tombstones.start_rounds(&pattern));
             }
             let mut meaning = pattern.meaning();
-            if meaning.is_none() && self.tombstones.erased().has_lost_embedding(&pattern) {
+            // A continuation starts with an embedding, which a concurrent removal can take.
+            let is_continuation = Part::of_continuation(&pattern.id).is_some();
+            if meaning.is_none()
+                && (is_continuation || self.tombstones.erased().has_lost_embedding(&pattern))
+            {
                 updates.extend(self.unmatched(change, &pattern)?);
                 // An earlier retraction may have left the embedding in the tombstone, which then
                 // applies to similar reports.

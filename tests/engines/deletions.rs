@@ -222,10 +222,11 @@ fn a_compaction_removes_the_deleted_ids_of_a_large_belief() {
 fn quotes_that_have_missed_an_erasure_leave_the_files() {
     let folder = tempfile::tempdir().unwrap();
     let late = Store::open(folder.path()).unwrap().space("s").unwrap();
-    assert_eq!(report(&late, &[rain(&["1"])]).changed, 1);
-
     let eraser = space();
     assert_eq!(report(&eraser, &[rain(&["2"])]).changed, 1);
+    model::send(&eraser, &late);
+    assert_eq!(report(&late, &[rain(&["1"])]).changed, 1);
+
     let maintenance = eraser.store().maintenance();
     maintenance.erase_space("s", Duration::ZERO).unwrap();
     model::send(&eraser, &late);

@@ -1,9 +1,9 @@
 //! Tests that no backup, repair or concurrent copy brings back what was erased.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use consilience::testing::finish_erasures;
-use consilience::{ErrorKind, Loaded, Observation, Space, Store, Versions};
+use consilience::{ErrorKind, Loaded, Observation, SharedKey, Space, Store, Versions};
 use itertools::Itertools;
 use tempfile::TempDir;
 
@@ -381,6 +381,69 @@ fn a_store_that_has_erased_ids_or_its_whole_space_takes_nothing_from_an_unrelate
         other.remove("live").unwrap();
         restore(&other, &saved);
         assert_eq!(text(&other, "live").unwrap(), "live");
+    }
+}
+
+#[test]
+fn an_erased_space_undoes_the_engines_of_related_stores_only() {
+    #[derive(Clone, Copy, PartialEq, Debug)]
+    enum Relation {
+        None,
+        JoinsLater,
+        Cluster,
+        HasSent,
+        HasReceived,
+    }
+    use Relation::*;
+    let learn = |space: &Space, id: &str| {
+        let at = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000_000);
+        let found = Observation::new(id).episodes([id]).at(at);
+        let report = space.feed("engine").unwrap().report([found]).unwrap();
+        assert_eq!(report.refused, []);
+    };
+
+    for relation in [None, JoinsLater, Cluster, HasSent, HasReceived] {
+        let [(_first, erasing), (_second, other)] = [on_disk(), on_disk()];
+        let key = SharedKey::generate("team").unwrap();
+        let join = |space: &Space| space.store().cluster().merge_shared_key(&key).unwrap();
+        if matches!(relation, JoinsLater | Cluster) {
+            join(&erasing);
+        }
+        learn(&erasing, "erased");
+        match relation {
+            Cluster => join(&other),
+            HasReceived => drop(load(other.store(), &backup(erasing.store()))),
+            _ => {}
+        }
+        learn(&other, "first");
+        match relation {
+            JoinsLater => join(&other),
+            HasSent => drop(load(erasing.store(), &backup(other.store()))),
+            _ => {}
+        }
+        learn(&other, "second");
+        let maintenance = erasing.store().maintenance();
+        maintenance.erase_space("default", Duration::ZERO).unwrap();
+
+        meet(&other, &erasing);
+        learn(&other, "third");
+        meet(&other, &erasing);
+        let is_related = !matches!(relation, None | JoinsLater);
+        let expected = if is_related {
+            &[][..]
+        } else {
+            &["first", "second", "third"]
+        };
+        for space in [&other, &erasing] {
+            let ids = belief_ids(space).into_iter().sorted().collect_vec();
+            assert_eq!(ids, expected, "{relation:?}");
+        }
+
+        // The stores are related from now on.
+        maintenance.erase_space("default", Duration::ZERO).unwrap();
+        meet(&other, &erasing);
+        learn(&other, "fourth");
+        assert!(belief_ids(&other).is_empty(), "{relation:?}");
     }
 }
 

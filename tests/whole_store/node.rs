@@ -94,6 +94,10 @@ impl Environment for SharedMachine {
         self.0.lock().unwrap().random.percent(85)
     }
 
+    fn cluster_id(&self) -> Option<u64> {
+        Some(1)
+    }
+
     fn allows_upkeep(&self) -> bool {
         self.0.lock().unwrap().has_upkeep
     }

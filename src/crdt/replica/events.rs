@@ -47,16 +47,21 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Reads the log from position `from`, and returns a batch of encoded events that are not
     /// included in `versions`, with the position at which to continue.
     ///
-    /// Unlike [`Replica::events_since`], this accepts a log that lacks some of those events. The
-    /// batch is empty at the end of the log, and at a damaged record.
+    /// Unlike [`Replica::events_since`], this accepts a log that lacks some of those events. It
+    /// skips damaged records, so the batch is empty only at the end of the log.
     pub fn logged_events(
         &self,
         versions: &Versions,
         from: Position,
     ) -> Result<(Vec<u8>, Position)> {
         let mut range = self.storage.first_missing(versions).max(from)..self.storage.log_end();
-        let (events, _) = self.next_events(versions, &mut range)?;
-        Ok((events, range.start))
+        loop {
+            let (events, is_damaged) = self.next_events(versions, &mut range)?;
+            if !is_damaged || !events.is_empty() {
+                return Ok((events, range.start));
+            }
+            range.start = self.storage.after_damage(range.start)?;
+        }
     }
 
     /// Reads about one frame of events not included in `versions`, advancing the start of `range`.

@@ -132,6 +132,12 @@ impl Eraser {
     pub fn before_close(&self) {
         if self.thread.is_some() && !self.files.writer.is_fast_path() {
             self.files.erase_copies();
+            let review = Review::of_stored(&mut &self.files.writer);
+            if let Err(error) = review.and_then(|review| self.files.prepare(&review))
+                && !error.is_store_closed()
+            {
+                tracing::warn!(%error, "cannot remove the copies of erased patterns yet");
+            }
         }
     }
 
@@ -183,16 +189,27 @@ impl Files {
         }
     }
 
-    /// The caller must hold `cleaning`.
-    fn carry_out(&self, review: &Review) -> Result<()> {
-        // A node that has never had the spaces has nothing to clean up.
-        let is_affected =
-            review.is_due() && self.writer.may_have_data_of(review.erased_spaces())?;
-
+    /// Removes what a cleanup would otherwise copy to the new log. Returns whether any file may have
+    /// data that the due requests erase.
+    fn prepare(&self, review: &Review) -> Result<bool> {
+        if !review.is_due() || !self.writer.may_have_data_of(review.erased_spaces())? {
+            return Ok(false);
+        }
+        match self.retractor.erase_former_copies(review.erased_spaces()) {
+            // See `Eraser::before_close`.
+            Err(error) if error.is_store_closed() => {}
+            result => result?,
+        }
         // The requests that are due concern other data, so they need not wait for a retraction.
-        if is_affected && let Err(error) = self.retractor.before_rewrite(review.erased_spaces()) {
+        if let Err(error) = self.retractor.before_rewrite() {
             tracing::warn!(%error, "the rewritten log may keep deleted episodes");
         }
+        Ok(true)
+    }
+
+    /// The caller must hold `cleaning`.
+    fn carry_out(&self, review: &Review) -> Result<()> {
+        let is_affected = self.prepare(review)?;
         review.carry_out(&mut &self.writer, |writer, cleanup| {
             match cleanup {
                 Cleanup::PurgeDerived if !is_affected => return Ok(()),

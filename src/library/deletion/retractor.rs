@@ -25,6 +25,7 @@ use consilience_crdt::model::{EpisodeId, Pattern, PatternId, Quote, SpaceName};
 
 use self::space_erasure::{Plan, RecordsVersion};
 use super::continuations::StoredSeries;
+use crate::keys::Keyring;
 use crate::platform::environment;
 use crate::tombstone::{Erased, space_of, tombstones_of};
 use crate::writer::{
@@ -199,18 +200,31 @@ impl Retractor {
         spaces
     }
 
+    /// Asks for another erasure of the selected spaces in which an engine of this node has made a
+    /// copy that is already gone. Call this before the rewrite that drops those events.
+    pub fn erase_former_copies(&self, is_erased: impl Fn(&SpaceName) -> bool) -> Result<()> {
+        let erase = |space: &SpaceName| -> Result<()> {
+            if let Some(watched) = self.watched(space)
+                && watched.may_have_copies(&self.writer)?
+            {
+                let erased = watched.sentinels.erased(&self.writer)?;
+                erase_former_copies(space, &erased, &self.writer)?;
+            }
+            Ok(())
+        };
+        for space in self.writer.spaces().iter().filter(|space| is_erased(space)) {
+            unless_dropped(erase(space))?;
+        }
+        Ok(())
+    }
+
     /// Prepares all spaces for a rewrite of the log, which copies whatever is still stored. Tries
     /// every space, even one whose write has just failed, and returns the first error.
-    /// `is_erased` selects the spaces whose erasure is the reason for the rewrite.
-    pub fn before_rewrite(&self, is_erased: impl Fn(&SpaceName) -> bool) -> Result<()> {
+    pub fn before_rewrite(&self) -> Result<()> {
         let retract = |space: &SpaceName| {
             let Some(watched) = self.load(space, ReadMode::MayWrite)? else {
                 return Ok(());
             };
-            if is_erased(space) && watched.may_have_copies(&self.writer)? {
-                let erased = watched.sentinels.erased(&self.writer)?;
-                erase_former_copies(space, &erased, &self.writer)?;
-            }
             lock(&watched.progress).attempt(&watched, &self.writer, true)
         };
         let mut result = Ok(());
@@ -321,14 +335,12 @@ impl Retractor {
         let Some(watched) = self.watched(space).filter(|watched| watched.is_main) else {
             return Ok(None);
         };
-        let time = watched.sentinels.header(&self.writer)?.erased_at();
-        time.map(|time| Plan::new(&self.writer, space, time))
-            .transpose()
+        Plan::new(&self.writer, space, &watched.sentinels, ReadMode::Passive)
     }
 
     /// Records the writes of a feed, so that they are undone if it has missed an erasure.
-    pub fn record(&self, space: &SpaceName, writes: EngineWrites) -> Result<()> {
-        space_erasure::record(&self.writer, space, writes)
+    pub fn record(&self, space: &SpaceName, writes: EngineWrites, keys: &Keyring) -> Result<()> {
+        space_erasure::record(&self.writer, space, writes, keys)
     }
 
     fn watched(&self, space: &SpaceName) -> Option<Arc<Watched>> {
@@ -400,8 +412,15 @@ impl Progress {
         // A cutoff is in the future if this node's clock was the wrong one, and has been corrected.
         self.erasure
             .take_if(|erasure| Some(erasure.time) != time || erasure.is_in_future());
-        if let (Some(time), None) = (time, self.erasure) {
-            let plan = Plan::new(writer, &watched.space, time)?;
+        if time.is_some()
+            && self.erasure.is_none()
+            && let Some(plan) = Plan::new(
+                writer,
+                &watched.space,
+                &watched.sentinels,
+                ReadMode::MayWrite,
+            )?
+        {
             self.erasure = Some(plan.apply(writer, &watched.space)?);
         }
 

@@ -30,6 +30,7 @@ use super::hold::check_released;
 use super::key_family::{CONCURRENT_KEY, FamilyKey, STALE_KEY};
 use super::shared_key::{SharedKey, invalid, random_bytes};
 use crate::directory::{PrivateFile, StoreDir};
+use crate::platform::environment;
 use crate::writer::{Error, ErrorKind, ErrorReason, Result, lock};
 
 /// The most bytes that are read for a key of 64 digits, in case the user names a wrong file.
@@ -122,6 +123,16 @@ impl Keyring {
             Some(shared) => Ok(Some(shared.family_key())),
             None => self.ordinary_key(),
         }
+    }
+
+    /// Returns a number that identifies the store's cluster across rotations of its key, and tells
+    /// nothing about the key. A store without a readable key is in no cluster.
+    pub fn cluster_id(&self) -> Option<u64> {
+        let Ok(Some(key)) = self.stored_key() else {
+            return environment::cluster_id();
+        };
+        let id = blake3::derive_key("consilience 5 cluster id", &key.family);
+        id.first_chunk().copied().map(u64::from_be_bytes)
     }
 
     /// Returns the key for a shared folder: the one in `file`, or else the store's own, which is

@@ -87,6 +87,11 @@ pub trait Environment: Send + Sync {
         true
     }
 
+    /// The cluster of a simulated node, which has no key because it must open no port.
+    fn cluster_id(&self) -> Option<u64> {
+        None
+    }
+
     /// Whether a host does its background work.
     fn allows_upkeep(&self) -> bool {
         true
@@ -187,6 +192,11 @@ pub(crate) fn before_job() {
 /// See [`Environment::writes_hints`].
 pub(crate) fn writes_hints() -> bool {
     current().is_none_or(|environment| environment.writes_hints())
+}
+
+/// See [`Environment::cluster_id`].
+pub(crate) fn cluster_id() -> Option<u64> {
+    current()?.cluster_id()
 }
 
 /// See [`Environment::allows_upkeep`].

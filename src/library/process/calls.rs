@@ -32,6 +32,7 @@ use super::request::{LONG, SHORT, call_enum, decode};
 use super::status::{Incarnations, QuickStatus};
 use crate::deletion::{self, EngineWrites, Shows, SpaceErasure};
 use crate::erasure::{self, Erasure, Progress, Review};
+use crate::keys::Keyring;
 use crate::search::{PatternSelection, SearchHit};
 use crate::storage::Detail;
 use crate::tombstone::NewMark;
@@ -350,7 +351,7 @@ calls! {
     /// Records the actors of a feed, whose writes a missed erasure must undo.
     record_writes = RecordWrites(space: SpaceName, writes: EngineWrites)
         -> (), Write, LONG, encode, Nothing
-        => local.retractor.record(&space, writes)?;
+        => local.retractor.record(&space, writes, &Keyring::of(local.folder()))?;
     /// Returns the status, without the roots for which large patterns would have to be read.
     quick_status = QuickStatus -> QuickStatus, Read, SHORT, encode, Nothing
         => local.quick_status()?;

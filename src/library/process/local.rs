@@ -315,13 +315,13 @@ impl Local {
 
     /// Compacts the log, and deletes the search indexes, which may contain removed terms.
     pub fn compact(&self) -> Result<()> {
-        let retracted = self.retractor.before_rewrite(|_| false);
+        let retracted = self.retractor.before_rewrite();
         self.writer.compact()?;
         self.search.clear(|_| true);
 
         // The log still has deleted data. The freed disk space may allow its removal.
         if retracted.is_err() {
-            self.retractor.before_rewrite(|_| false)?;
+            self.retractor.before_rewrite()?;
             self.writer.compact()?;
             self.search.clear(|_| true);
         }

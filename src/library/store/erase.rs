@@ -14,6 +14,7 @@ use super::handle::Store;
 use super::space::{Space, parse_ids, timestamped};
 use super::transport::Versions;
 use crate::erasure::{ALL_PATTERNS, Erasure, KEYS_MAX, PATTERNS_MAX, REMOVAL_BATCH};
+use crate::keys::Keyring;
 use crate::platform::environment;
 use crate::process::ErasedNode;
 use crate::process::{Call, NetworkCall};
@@ -158,7 +159,10 @@ impl Space {
 
         // The time also covers the episodes that no pattern and no tombstone has recorded.
         let header = ErasedHeader::read(tombstones.get(ErasedHeader::ID)?.as_ref());
-        let updates = header.erase_space(milliseconds(environment::now()))?;
+        let now = milliseconds(environment::now());
+        let cluster = Keyring::of(self.store.access().folder().as_deref()).cluster_id();
+        let origin = mark.map(|mark| mark.of_space_at(now, cluster));
+        let updates = origin.into_iter().chain(header.erase_space(now)?);
         tombstones.change_all(timestamped(updates))?;
 
         self.remove_with_tombstones(&ids, REMOVAL_BATCH, None)?;

@@ -63,6 +63,11 @@ impl ErasedHeader {
         self.times.last().copied()
     }
 
+    /// The times of all concurrent erasures of the whole space, latest first.
+    pub fn erasure_times(&self) -> impl Iterator<Item = u64> {
+        self.times.iter().rev().copied()
+    }
+
     /// Whether the sentinel with these entries records an erasure of the whole space that a replica
     /// of the tombstones at `versions` has not seen.
     pub fn has_erasure_after(entries: &Entries, versions: &Versions) -> bool {

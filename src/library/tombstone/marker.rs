@@ -166,6 +166,8 @@ pub enum Marker<'a> {
     OfHistory,
     /// The erasure of a mark is that of the whole space.
     OfSpace,
+    /// The [cluster](crate::keys::Keyring::cluster_id) in which a whole space was erased, in a mark.
+    Cluster(u64),
     /// The erasure of a mark has removed its patterns.
     Complete,
     /// The dot of an entry that the pattern had when it was removed: see `erased/copies.rs`.
@@ -311,6 +313,7 @@ impl<'a> Marker<'a> {
             ("retired", _) => Self::Retired(value.parse().ok()?),
             ("marked", _) => Self::Marked(value.parse().ok()?),
             ("seen", _) => parse_event(value, Self::Seen)?,
+            ("cluster", _) => Self::Cluster(value.parse().ok()?),
             ("parent", _) => Self::Parent(value),
             ("round", _) if let Some(event) = value.strip_prefix("of-") => {
                 parse_event(event, Self::Source)?
@@ -402,6 +405,7 @@ impl fmt::Display for Marker<'_> {
             Self::EpisodesDeleted(pattern) => write!(f, "thinned-{pattern}"),
             Self::EmbeddingErased(pattern) => write!(f, "stripped-{pattern}"),
             Self::HasDeletions => write!(f, "deletions"),
+            Self::Cluster(id) => write!(f, "cluster-{id}"),
             Self::HasMarks => write!(f, "marks"),
             Self::Marked(pattern) => write!(f, "marked-{pattern}"),
             Self::Seen(actor, counter) => write!(f, "seen-{actor}-{counter}"),
@@ -516,6 +520,7 @@ mod tests {
             (Marker::EmbeddingErased(id), "stripped-ID"),
             (Marker::HasDeletions, "deletions"),
             (Marker::HasMarks, "marks"),
+            (Marker::Cluster(7), "cluster-7"),
             (Marker::Marked(id), "marked-ID"),
             (Marker::Seen(Actor(15), 2), "seen-000000000000000f-2"),
             (Marker::Parent("0f"), "parent-0f"),

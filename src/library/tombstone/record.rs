@@ -143,6 +143,7 @@ impl Tombstone {
                 | Marker::Parent(_)
                 | Marker::OfHistory
                 | Marker::OfSpace
+                | Marker::Cluster(_)
                 | Marker::Complete
                 | Marker::Source(..)
                 | Marker::SpaceErasedAt(_)

@@ -4,9 +4,11 @@
 //! erasure of the space. The episodes of a topic that is never removed must all be there.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
+use consilience::platform::environment::{self, Environment};
 use consilience::{Feed, Observation, Space, Tenant};
 use consilience_sim::Random;
 
@@ -16,6 +18,15 @@ use crate::support::{seeds, tenant};
 const TOPICS: usize = 3;
 const KEPT_TOPIC: usize = 0;
 const STEPS: usize = 40;
+
+/// Puts all nodes into one cluster, also those that have lost their store.
+struct OneCluster;
+
+impl Environment for OneCluster {
+    fn cluster_id(&self) -> Option<u64> {
+        Some(1)
+    }
+}
 
 /// What applications had to do before they could delete an episode from a space.
 #[derive(Clone, Copy, PartialEq)]
@@ -266,6 +277,7 @@ impl History {
 }
 
 fn run(seed: u64, fault: Option<Fault>) -> Result<(), String> {
+    environment::enter(Arc::new(OneCluster));
     let is_by_meaning = !seed.is_multiple_of(4);
     let mut history = History {
         nodes: [(); 3].map(|()| Node::new(Vec::new(), is_by_meaning)),

@@ -200,10 +200,9 @@ fn a_tenant_serves_nothing_until_its_erasure_is_applied() {
     let machine = Machine::enter();
     let [here, peer] = [(); 2].map(|()| Store::in_memory().unwrap());
     let tenants = [&here, &peer].map(|store| host(store).tenant("s").unwrap());
-    assert_eq!(
-        (report(&tenants[0], 5), report(&tenants[1], 1)),
-        (Ok(1), Ok(1))
-    );
+    assert_eq!(report(&tenants[1], 1), Ok(1));
+    sync(&here, &peer);
+    assert_eq!(report(&tenants[0], 5), Ok(1));
     assert_ne!(shown(&tenants[0]), NOTHING);
 
     peer.maintenance().erase_space("s", Duration::ZERO).unwrap();

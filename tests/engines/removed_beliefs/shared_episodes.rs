@@ -117,8 +117,9 @@ fn an_exemption_without_episodes_holds_and_the_next_erasure_narrows_it() {
         citing("snow", [2]),
     ]);
     node.erase("rain");
-    node.delete_markers("shared");
+    // In the other order, the pattern would be exempt from nothing in between.
     node.delete_markers("narrowed");
+    node.delete_markers("shared");
     assert_eq!(node.beliefs(), [1, 1]);
 
     node.erase("snow");

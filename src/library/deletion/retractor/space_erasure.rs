@@ -5,22 +5,35 @@
 //! undoes their writes itself. No node removes the writes of another by their time, which a wrong
 //! clock would make unsafe.
 //!
+//! An erasure in an unrelated store undoes nothing, or joining that store would cost all that the
+//! engines have learned. Before its first write, an engine's node therefore records its cluster and
+//! some actors of the space. An erasure is **related** if it took place in that cluster, or has seen
+//! one of those actors or of the engines' own.
+//!
 //! A hidden local space has one pattern for each space, with the episodes
-//! `writes-ACTOR-OLDEST-KNOWN` and `cutoff-TIME-CUTOFF`. All numbers are decimal, and times are
-//! Unix milliseconds.
+//! `writes-ACTOR-OLDEST-KNOWN`, `cutoff-TIME-CUTOFF`, `cluster-ID` and `knew-ACTOR`. All numbers are
+//! decimal, and times are Unix milliseconds.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use consilience_crdt::model::{Actor, Change, EpisodeId, PatternId, SpaceName, Versions};
 use consilience_crdt::replica::Position;
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
+use super::sentinels::Sentinels;
 use crate::erasure::{self, ALL_PATTERNS, Erasure, REMOVAL_BATCH};
+use crate::keys::Keyring;
 use crate::platform::environment;
 use crate::tombstone::space_of;
-use crate::writer::{Result, Writer, milliseconds};
+use crate::writer::{ReadMode, Result, Writer, milliseconds};
 
-/// The latest erasure of a whole space.
+/// How many actors a node records, those with the most events first. An erasure need only have seen
+/// one of them.
+const KNOWN_ACTORS_MAX: usize = 8;
+
+/// The latest related erasure of a whole space.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct SpaceErasure {
     /// The time on the clock of the erasing node, which identifies the erasure.
@@ -71,7 +84,12 @@ impl RecordsVersion {
     }
 }
 
-pub fn record(writer: &Writer, space: &SpaceName, batch: EngineWrites) -> Result<()> {
+pub fn record(
+    writer: &Writer,
+    space: &SpaceName,
+    batch: EngineWrites,
+    keys: &Keyring,
+) -> Result<()> {
     let EngineWrites {
         actor,
         oldest,
@@ -79,18 +97,29 @@ pub fn record(writer: &Writer, space: &SpaceName, batch: EngineWrites) -> Result
     } = batch;
     let Actor(actor) = actor.map_or_else(|| writer.engine_actor(space.clone()), Ok)?;
     let mut obsolete = BTreeSet::new();
+    let mut is_first = true;
     for row in read(writer, space)? {
-        if let Some([other, time, known]) = parse(&row, "writes-")
-            && (other, known) == (actor, known_erasure)
-        {
+        let Some([other, time, known]) = parse(&row, "writes-") else {
+            continue;
+        };
+        is_first = false;
+        if (other, known) == (actor, known_erasure) {
             if time <= oldest {
                 return Ok(());
             }
             obsolete.insert(row);
         }
     }
-    let row = EpisodeId::new(&format!("writes-{actor}-{oldest}-{known_erasure}"))?;
-    write(writer, space, obsolete, [row].into())
+
+    let mut added = vec![format!("writes-{actor}-{oldest}-{known_erasure}")];
+    if is_first {
+        added.extend(keys.cluster_id().map(|id| format!("cluster-{id}")));
+        let known = versions(writer, space)?.dots.into_iter();
+        let known = known.k_smallest_by_key(KNOWN_ACTORS_MAX, |&(_, events)| Reverse(events));
+        added.extend(known.map(|(Actor(actor), _)| format!("knew-{actor}")));
+    }
+    let added = added.iter().map(|row| EpisodeId::new(row)).try_collect()?;
+    write(writer, space, obsolete, added)
 }
 
 /// The work that remains for this node after an erasure.
@@ -103,12 +132,74 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Compares the records of `space` with its erasure at `time`. Writes nothing.
-    pub fn new(writer: &Writer, space: &SpaceName, time: u64) -> Result<Self> {
+    /// Compares the records of `space` with its latest related erasure. Writes nothing.
+    pub fn new(
+        writer: &Writer,
+        space: &SpaceName,
+        sentinels: &Sentinels,
+        mode: ReadMode,
+    ) -> Result<Option<Self>> {
+        let header = sentinels.header(writer)?;
+        if header.erased_at().is_none() {
+            return Ok(None);
+        }
         let rows = read(writer, space)?;
+        for time in header.erasure_times() {
+            let plan = Self::for_erasure_at(time, &rows)?;
+            if !plan.undoes_writes()
+                || plan.is_related(&rows, writer, sentinels)?
+                || mode == ReadMode::MayWrite && !plan.has_events(writer, space)?
+            {
+                return Ok(Some(plan));
+            }
+        }
+        Ok(None)
+    }
+
+    fn is_related(
+        &self,
+        rows: &BTreeSet<EpisodeId>,
+        writer: &Writer,
+        sentinels: &Sentinels,
+    ) -> Result<bool> {
+        let time = self.erasure.time;
+        let mut actors = Vec::new();
+        let mut clusters = Vec::new();
+        for row in rows {
+            if let Some([actor, _, known]) = parse(row, "writes-") {
+                if known == time {
+                    return Ok(true);
+                }
+                actors.push(Actor(actor));
+            } else if let Some([actor]) = parse(row, "knew-") {
+                actors.push(Actor(actor));
+            } else if let Some([id]) = parse(row, "cluster-") {
+                clusters.push(id);
+            }
+        }
+
+        match sentinels
+            .erased(writer)?
+            .marks()
+            .is_related(time, &actors, &clusters)
+        {
+            Some(is_related) => Ok(is_related),
+            // Erasures of format 4 have no mark, but a merge may also have yet to deliver it.
+            None => Ok(!writer.existing(&sentinels.space)?.is_merging),
+        }
+    }
+
+    /// Whether any of the recorded writes took place, which a crash may have prevented. Waits for
+    /// the writer.
+    fn has_events(&self, writer: &Writer, space: &SpaceName) -> Result<bool> {
+        let versions = versions(writer, space)?;
+        Ok(self.actors.iter().any(|actor| versions.get(actor) > 0))
+    }
+
+    fn for_erasure_at(time: u64, rows: &BTreeSet<EpisodeId>) -> Result<Self> {
         let mut obsolete = BTreeSet::new();
         let mut cutoff = time.min(milliseconds(environment::now()));
-        for row in &rows {
+        for row in rows {
             if let Some([erasure, saved]) = parse(row, "cutoff-") {
                 if erasure == time {
                     cutoff = cutoff.min(saved);
@@ -122,7 +213,7 @@ impl Plan {
         }
 
         let mut actors = BTreeSet::new();
-        for row in &rows {
+        for row in rows {
             if let Some([actor, oldest, known]) = parse(row, "writes-")
                 && known != time
                 && oldest <= cutoff
@@ -137,7 +228,7 @@ impl Plan {
             erasure: SpaceErasure { time, cutoff },
             actors,
             removed_rows: &obsolete - &added,
-            added_rows: &added - &rows,
+            added_rows: &added - rows,
         })
     }
 
@@ -177,13 +268,17 @@ fn undo(writer: &Writer, space: &SpaceName, actors: &BTreeSet<Actor>) -> Result<
 
 /// Asks all nodes to rewrite their logs, which the undone writes may have reached.
 fn erase_history(mut writer: &Writer, space: &SpaceName) -> Result<()> {
-    let versions = writer.inspect(space, |replica| Ok(replica.versions().clone()))?;
+    let versions = versions(writer, space)?;
     let mut request = Erasure::new(vec![ALL_PATTERNS])?;
     request.add_events(space, &Versions::default(), &versions);
 
     let mut requests = request.split_off_excess()?;
     requests.push(request);
     erasure::add(&mut writer, &requests)
+}
+
+fn versions(writer: &Writer, space: &SpaceName) -> Result<Versions> {
+    writer.inspect(space, |replica| Ok(replica.versions().clone()))
 }
 
 fn read(writer: &Writer, space: &SpaceName) -> Result<BTreeSet<EpisodeId>> {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::{iter, ptr};
 
 use consilience_crdt::model::{
-    Change, Digest, Dot, EpisodeId, Invalid, PatternId, Planned, Versions,
+    Actor, Change, Digest, Dot, EpisodeId, Invalid, PatternId, Planned, Versions,
 };
 use consilience_crdt::replica::{self, ErasedPatterns};
 use crdts::{CmRDT, CvRDT};
@@ -61,6 +61,15 @@ pub struct NewMark {
     pub is_complete: bool,
 }
 
+impl NewMark {
+    /// Returns the update that records when and in which cluster a whole space was erased.
+    pub fn of_space_at(self, time: u64, cluster: Option<u64>) -> Change {
+        let markers = iter::once(Marker::SpaceErasedAt(time)).chain(cluster.map(Marker::Cluster));
+        let id = mark_id(&nonce_text(self.nonce));
+        Change::CiteMissing(id, to_episodes(markers).collect())
+    }
+}
+
 /// One decoded mark.
 #[derive(Default)]
 pub struct Mark {
@@ -70,6 +79,9 @@ pub struct Mark {
     parent: Option<PatternId>,
     /// The part of the version vector that has advanced since the parent.
     advanced: Versions,
+    /// The time and the cluster of the erasure of a whole space.
+    time: Option<u64>,
+    cluster: Option<u64>,
     is_complete: bool,
 }
 
@@ -88,6 +100,8 @@ impl Mark {
                 }
                 Marker::OfHistory => mark.extent = Extent::History,
                 Marker::OfSpace => mark.extent = Extent::Space,
+                Marker::SpaceErasedAt(time) => mark.time = Some(time),
+                Marker::Cluster(id) => mark.cluster = Some(id),
                 Marker::Complete => mark.is_complete = true,
                 _ => {}
             }
@@ -177,6 +191,15 @@ impl Marks {
             .flat_map(|mark| self.lineage(mark))
             .flat_map(|mark| mark.advanced.dots.keys());
         actors.any(|actor| versions.get(actor) > 0)
+    }
+
+    /// Whether the erasure of the whole space at `time` has seen one of these `actors`, or took
+    /// place in one of these `clusters`. Returns `None` if that erasure has no mark.
+    pub fn is_related(&self, time: u64, actors: &[Actor], clusters: &[u64]) -> Option<bool> {
+        let mark = self.wide.iter().find(|mark| mark.time == Some(time))?;
+        let seen = self.seen(mark);
+        let is_in_cluster = matches!(mark.cluster, Some(id) if clusters.contains(&id));
+        Some(is_in_cluster || actors.iter().any(|actor| seen.get(actor) > 0))
     }
 
     /// Whether no mark is selected.
@@ -331,7 +354,6 @@ impl Marks {
 
 #[cfg(test)]
 mod tests {
-    use consilience_crdt::model::Actor;
     use fastrand::Rng;
 
     use super::*;

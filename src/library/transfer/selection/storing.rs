@@ -119,7 +119,7 @@ impl Dumps<'_> {
             let message = format!(
                 "the space \"{space}\" has data but none of the backup's history, so a \
                  restore would skip the trash and the other records of deletions: load the backup \
-                 first if it is of this space, or select the space (--space) to skip them"
+                 first if it is of this space, or name the space to skip them"
             );
             return Err(Error::new(ErrorKind::Invalid, message));
         }

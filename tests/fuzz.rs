@@ -143,6 +143,8 @@ pub fn streams(mut input: &[u8]) {
             StreamMessage::Batch(batch) => requests = batch,
             // A poll has no content, so it serves to let time pass.
             StreamMessage::Poll => overlay.wait(1),
+            // The transport answers it by itself.
+            StreamMessage::Inquiry(_) => {}
         }
         for (_, request) in requests {
             if answer(&mut server, &mut node.replicas[0], request).is_err() {

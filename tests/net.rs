@@ -18,6 +18,8 @@ mod mount;
 mod placement;
 #[path = "net/rebalance.rs"]
 mod rebalance;
+#[path = "net/repairs.rs"]
+mod repairs;
 #[path = "net/tenants.rs"]
 mod tenants;
 

@@ -457,9 +457,12 @@ pub enum Verb {
     /// A lost pattern can be restored only from a peer or a backup. A damaged key or settings file
     /// is kept: the command says what to do about it, and exits with code 1.
     Repair {
-        /// Treat lost data as removed instead of waiting for a peer to restore it
+        /// Treat lost data as removed, once all peers and remotes have sent what they have
         #[arg(long)]
         accept_loss: bool,
+        /// Accept the loss without asking, although a folder of `exchange` may have the data
+        #[arg(long, requires = "accept_loss")]
+        yes: bool,
     },
     /// Compact the log, dropping history and deleted data
     ///

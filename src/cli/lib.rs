@@ -237,7 +237,7 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
         Verb::Root(source) => maintenance::root(&source, cli),
         Verb::Diff { a, b } => diff::diff(&a, &b, cli),
         Verb::Verify(source) => maintenance::verify(&source.select(cli)),
-        Verb::Repair { accept_loss } => maintenance::repair(accept_loss, cli),
+        Verb::Repair { accept_loss, yes } => maintenance::repair(accept_loss, yes, cli),
         Verb::Compact => maintenance::compact(cli),
         Verb::Demo { keep } => demo::demo(keep.as_deref(), program, cli),
         Verb::Completions { shell } => {

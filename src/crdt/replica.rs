@@ -43,10 +43,11 @@ pub use error::{Error, Result};
 pub use events::BatchOutcome;
 pub use memory::Index;
 pub use memory::{Archive, Memory};
-pub use pull::client::Client;
+pub use pull::client::{Answer, Client};
 pub use pull::message::{Abridgement, Listing, Piece};
 pub use pull::message::{Next, Outcome, Request, Response, VersionRow};
 pub use pull::server::{Server, pull_with};
+pub use repair::LossId;
 pub use rewrite::Rewrite;
 pub use rules::Rule;
 #[cfg(feature = "internals")]

@@ -38,5 +38,5 @@ pub use list::{acknowledgements, share};
 pub use request::RETENTION_SECS;
 pub use request::{EVENTS_MAX, Erasure, ErasureIo, KEYS_MAX, PATTERNS_MAX};
 pub use review::{Cleanup, Progress, Review};
-pub use stored::{add, current, parse_dot, plan_new, readable_in, space};
+pub use stored::{add, current, engine_records, parse_dot, plan_new, readable_in, space};
 pub use whole::{REMOVAL_BATCH, is_vacant};

@@ -385,19 +385,24 @@ impl Exchanger {
         Ok(outcome)
     }
 
-    /// Records that the folder has nothing more for the losses of these spaces.
-    fn record_heard(&self, spaces: &[SpaceName]) {
-        if !spaces.is_empty()
-            && let Some(directory) = self.store.access().folder()
+    /// Records that the folder has nothing more for the losses of the `searched` spaces, and of
+    /// those that it has no file of.
+    fn record_heard(&self, searched: &[SpaceName], scan: &Scan) {
+        if let Some(directory) = self.store.access().folder()
             && let Ok(losses) = self.store.call(&Call::losses())
+            && !losses.is_empty()
         {
-            let with_id = |space: &SpaceName| Some((space.clone(), losses.get(space)?.id?));
-            let losses: Vec<_> = spaces.iter().filter_map(with_id).collect();
-            Heard::record(
-                &directory,
-                Source::Folder(self.folder.path.clone()),
-                &losses,
-            );
+            let present: BTreeSet<_> = scan.by_space.keys().map(Name::local_name).collect();
+            let is_whole = !scan.is_truncated && scan.damaged.is_empty();
+            let searched = BTreeSet::from_iter(searched);
+            let losses = losses.into_iter().map(|(space, loss)| (space, loss.id));
+            let losses: Vec<_> = losses
+                .filter(|(space, _)| {
+                    searched.contains(space) || is_whole && !present.contains(space)
+                })
+                .collect();
+            let source = Source::Folder(self.folder.path.clone());
+            Heard::record(&directory, &source, &losses);
         }
     }
 
@@ -468,6 +473,10 @@ impl Exchanger {
         }
         outcome.problems.extend(self.problems_of(&scan));
         result.map_err(|error| self.with_path(error))?;
+        let is_whole = matches!(scope, Scope::All) && self.policy.sends_all();
+        if is_whole && !scan.by_space.is_empty() && outcome.problems.is_empty() {
+            self.store.maintenance().note_whole_source()?;
+        }
 
         // If the deleted files return, as after a failed push, they must be deleted again.
         self.baseline.value = (!has_deleted_former).then_some(baseline);
@@ -547,7 +556,9 @@ impl Exchanger {
             }
         }
 
-        self.record_heard(&searched);
+        if lost.values().any(|count| *count > 0) {
+            self.record_heard(&searched, scan);
+        }
         failure.map_or(Ok(()), Err)
     }
 
@@ -833,7 +844,7 @@ fn tombstones_to_exchange(space: &Space) -> Result<Option<Space>> {
     let is_unused = space.is_empty()?
         && space.replication().versions()?.0.is_empty()
         && is_blank(tombstones.len()?, |id| {
-            matches!(tombstones.get(id), Ok(Some(_)))
+            matches!(tombstones.find(id), Ok(Some(_)))
         });
     Ok((!is_unused).then_some(tombstones))
 }

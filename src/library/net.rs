@@ -24,6 +24,7 @@ mod member_list;
 pub mod member_list;
 mod persist;
 pub mod proto;
+mod repairs;
 mod request;
 mod resolver;
 mod settings;

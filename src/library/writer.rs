@@ -44,7 +44,9 @@ pub use self::reads::dumps::{DumpChanges, DumpStart};
 pub use self::reads::episodes::CitationQuery;
 pub use self::reads::{Page, ReadMode, key_ranges};
 pub use self::replica_check::ReplicaCheck;
-pub use self::restrictions::{SpaceVersions, unless_dropped};
+#[cfg(feature = "net")]
+pub use self::restrictions::is_shared;
+pub use self::restrictions::{SpaceVersions, unknown_spaces, unless_dropped};
 pub use self::shared::{Commit, Identity};
 pub use self::system::{milliseconds, random};
 pub use self::thread::index_source::IndexSource;

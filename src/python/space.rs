@@ -305,7 +305,7 @@ impl Space {
             // `QueryBuilder::run` skips damaged patterns. Read each id with `get`, which fails on
             // them instead.
             let ids = filtered_query(space, filters).ids()?.into_iter();
-            let patterns = ids.filter_map(|id| space.get(&id).transpose());
+            let patterns = ids.filter_map(|id| space.find(&id).transpose());
             patterns
                 .map(|pattern| Ok(Pattern::from(pattern?)))
                 .collect()
@@ -440,7 +440,7 @@ impl Space {
 
 /// Returns the length of the first embedding, or 0 if there is none.
 fn first_dimensions(space: &consilience::Space) -> Result<usize, Error> {
-    for pattern in space {
+    for pattern in space.readable() {
         if let Some(embedding) = pattern?.embedding {
             return Ok(embedding.len());
         }

@@ -24,5 +24,6 @@ pub mod processes;
 mod restores;
 #[cfg(target_os = "linux")]
 mod samples;
+mod sizes;
 #[cfg(target_os = "linux")]
 mod without_proc;

@@ -95,6 +95,22 @@ fn a_replay_is_linear_in_the_spaces() {
 }
 
 #[test]
+fn a_replay_of_a_damaged_log_is_linear_in_the_spaces() {
+    let _guard = exclusive();
+    assert_growth(10, 15, |spaces| {
+        let (log, writer) = tenants(spaces);
+        drop(writer);
+        log.write(log.list().unwrap()[&0] / 2, b"damage").unwrap();
+        let counts = log.count(|| {
+            let writer = log.open();
+            writer.commits().unwrap();
+            assert!(!writer.spaces_with_losses().is_empty(), "nothing is lost");
+        });
+        counts.reads
+    });
+}
+
+#[test]
 fn serving_and_watching_every_space_is_linear_in_the_spaces() {
     let _guard = exclusive();
     assert_growth(10, 15, |spaces| {

@@ -363,7 +363,7 @@ fn a_resumed_rewrite_keeps_what_a_fetched_state_shares_with_a_removed_pattern() 
 }
 
 #[test]
-fn a_pattern_above_the_size_limit_stops_a_catch_up_but_not_a_load() {
+fn a_catch_up_takes_a_pattern_of_any_size() {
     // Concurrent texts of 64 KiB make a state of 53 MiB.
     let mut peer = with_patterns(1, 3);
     for id in 10..860 {
@@ -375,11 +375,8 @@ fn a_pattern_above_the_size_limit_stops_a_catch_up_but_not_a_load() {
 
     let mut new = replica(2);
     let mut link = Link::default();
-    assert_eq!(link.pull(&mut new, &mut peer).0, Outcome::TooLarge);
-    assert_eq!(link.client.oversized_pattern(), Some(&pattern("large")));
-    assert!(new.versions().is_empty() && new.lost().is_empty());
-
-    new.pull_from(&mut peer).unwrap();
+    link.pull(&mut new, &mut peer);
+    new.merge_all().unwrap();
     assert!(new.lost().is_empty());
     assert_eq!(new.root().unwrap(), peer.root().unwrap());
     let (outcome, _) = link.pull(&mut new, &mut peer);

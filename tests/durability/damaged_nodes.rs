@@ -3,14 +3,16 @@
 //!
 //! Two to four real stores write, remove, erase, compact, pull, share a folder and load old
 //! backups. An item is an episode that is written once. A node is **healthy** if its files were
-//! never damaged. If every loss is accepted only after its node has heard all peers and the folder:
+//! never damaged. A further peer may lack the space. An operator tries to accept a loss at any
+//! time. Unless a peer was forgotten for that:
 //!
 //! - no healthy node loses an item that nobody has removed;
 //! - no healthy node regains an item that was removed on a healthy node;
 //! - every item that has survived the losses reaches all nodes.
 //!
 //! In any case, no healthy node reports damage, and the nodes converge. After a single loss, a
-//! pattern stays erased if the damaged node still has the request.
+//! pattern stays erased if the damaged node still has the request, and nothing has to be accepted
+//! if a peer had everything.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,11 +21,12 @@ use std::time::Duration;
 
 use consilience::exchange::Exchanger;
 use consilience::testing::{self, finish_erasures};
-use consilience::{Observation, Space, SpaceName, Store};
+use consilience::{ErrorKind, Observation, Space, Store};
 use consilience_crdt::model::codec::key;
 use consilience_crdt::replica::Outcome;
 use consilience_sim::Random;
 use itertools::{Itertools, iproduct};
+use serde_json::json;
 use tempfile::TempDir;
 
 use crate::support::files::{delete_path, log_files, use_small_log_files};
@@ -46,8 +49,6 @@ struct Node {
     items: Items,
     /// The removed items that the node has had, and has dropped.
     dropped: Items,
-    /// The peers that a careful operator still lets the node pull from.
-    unheard: BTreeSet<usize>,
 }
 
 impl Node {
@@ -73,12 +74,18 @@ impl Node {
     }
 }
 
+#[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Cluster {
     random: Random,
     nodes: Vec<Node>,
     has_folder: bool,
+    /// A known peer that does not replicate the space.
+    placed_elsewhere: Option<Store>,
+    /// Whether the operator forgets the peers that stand in the way of an acceptance.
     is_hasty: bool,
-    /// Whether a loss was accepted before all peers and the folder were heard.
+    /// Whether there was only one loss, of which a peer had everything.
+    is_restorable: bool,
+    /// Whether a loss was accepted after forgetting a peer.
     has_accepted_early: bool,
     losses: usize,
     writes: usize,
@@ -112,13 +119,14 @@ impl Cluster {
                 is_healthy: true,
                 items: Items::new(),
                 dropped: Items::new(),
-                unheard: BTreeSet::new(),
             }
         };
-        Self {
+        let cluster = Self {
             nodes: (0..random.pick(&[2, 3, 3, 4])).map(node).collect(),
             has_folder: random.percent(40),
-            is_hasty: random.percent(30),
+            placed_elsewhere: random.percent(30).then(|| Store::in_memory().unwrap()),
+            is_hasty: random.percent(35),
+            is_restorable: false,
             random,
             has_accepted_early: false,
             losses: 0,
@@ -131,7 +139,17 @@ impl Cluster {
             known_erased: Items::new(),
             counts: BTreeMap::new(),
             root,
+        };
+        for node in 0..cluster.nodes.len() {
+            cluster.save_peers(node, &cluster.peers_of(node));
         }
+        cluster
+    }
+
+    fn save_peers(&self, node: usize, peers: &[usize]) {
+        let peers = peers.iter().map(|peer| json!({ "id": peer.to_string() }));
+        let saved = json!({ "peers": peers.collect_vec() }).to_string();
+        fs::write(self.nodes[node].directory.join("peers.json"), saved).unwrap();
     }
 
     fn count(&mut self, what: &'static str) {
@@ -159,9 +177,8 @@ impl Cluster {
             11..=13 if self.has_folder => self.exchange(node),
             14..=16 if may_lose => self.damage(node),
             17..=19 if is_damaged && !self.backups.is_empty() => self.load(node),
-            20 | 21 if is_damaged && (self.is_hasty || self.has_heard_all(node)) => {
-                self.accept(node);
-            }
+            20 | 21 | 23 if is_damaged => drop(self.accept(node)),
+            24 | 25 if self.placed_elsewhere.is_some() => self.pull(node, self.nodes.len()),
             _ if node != peer => self.pull(node, peer),
             _ => self.write(node),
         }
@@ -222,34 +239,27 @@ impl Cluster {
         let mut backup = self.backups[number].as_slice();
         self.nodes[node].store.load(&mut backup, None).unwrap();
         self.count("loads");
-
-        // The runbook says to sync again after a load.
-        self.nodes[node].unheard = self.peers_of(node);
-        self.expect_pulls_from(node);
     }
 
-    fn peers_of(&self, node: usize) -> BTreeSet<usize> {
-        (0..self.nodes.len()).filter(|peer| *peer != node).collect()
-    }
-
-    fn expect_pulls_from(&mut self, peer: usize) {
-        for node in self.peers_of(peer) {
-            self.nodes[node].unheard.insert(peer);
-        }
+    /// The peer that lacks the space has the number after those of the nodes.
+    fn peers_of(&self, node: usize) -> Vec<usize> {
+        let count = self.nodes.len() + usize::from(self.placed_elsewhere.is_some());
+        (0..count).filter(|peer| *peer != node).collect()
     }
 
     fn pull(&mut self, node: usize, peer: usize) {
-        let [to, from] = [node, peer].map(|node| &self.nodes[node].store);
+        let to = self.nodes[node].store.clone();
+        let from = self.nodes.get(peer).map(|peer| &peer.store);
+        let from = from.or(self.placed_elsewhere.as_ref()).unwrap().clone();
         // The requests of a damaged node can be unreadable.
         to.add_erasures(from.erasures().unwrap_or_default())
             .unwrap();
-        let space = SpaceName::new(SPACE).unwrap();
-        let outcome = testing::pull(to, from, &space, usize::MAX).unwrap();
-        println!("{node} pulls from {peer}: {outcome:?}");
-        match outcome {
-            Outcome::Busy => {}
-            Outcome::PeerQuarantined => self.count("refusals"),
-            _ => drop(self.nodes[node].unheard.remove(&peer)),
+        for space in testing::with_tombstones(SPACE).unwrap().iter().rev() {
+            let outcome = testing::pull_from_peer(&to, &from, space, &peer.to_string()).unwrap();
+            println!("{node} pulls {space} from {peer}: {outcome:?}");
+            if outcome == Outcome::PeerQuarantined {
+                self.count("refusals");
+            }
         }
     }
 
@@ -264,6 +274,10 @@ impl Cluster {
     /// Deletes a log file or flips a bit in one, and deletes the index.
     fn damage(&mut self, number: usize) {
         self.losses += 1;
+        self.is_restorable = self.losses == 1 && self.random.percent(30);
+        if self.is_restorable {
+            self.sync_all();
+        }
         let node = &mut self.nodes[number];
         finish_erasures(&node.store).ok();
         node.store.clone().close();
@@ -297,9 +311,6 @@ impl Cluster {
             .iter()
             .flat_map(|node| node.items.clone())
             .collect();
-        for peer in 0..self.nodes.len() {
-            self.expect_pulls_from(peer);
-        }
         self.known_erased = self.find_known_erased(number);
     }
 
@@ -318,26 +329,35 @@ impl Cluster {
         known.filter(|_| self.losses == 1).cloned().collect()
     }
 
-    fn has_heard_all(&self, node: usize) -> bool {
-        let losses = self.nodes[node].store.maintenance().losses().unwrap();
-        self.nodes[node].unheard.is_empty() && (!self.has_folder || losses.has_heard_folder(None))
-    }
-
-    fn accept(&mut self, node: usize) {
-        let damage = self.nodes[node].store.maintenance().repair().unwrap();
-        let is_early = !self.has_heard_all(node);
-        println!("{node} accepts its loss, early: {is_early}, {damage:?}");
-        self.has_accepted_early |= is_early;
-        self.count(if is_early {
-            "early acceptances"
-        } else {
-            "careful acceptances"
-        });
-
-        let maintenance = self.nodes[node].store.maintenance();
-        for (space, _) in damage.lost {
-            maintenance.accept_loss(space).unwrap();
+    /// Does what `repair --accept-loss` does. Returns whether the loss was accepted.
+    fn accept(&mut self, node: usize) -> bool {
+        let store = self.nodes[node].store.clone();
+        let maintenance = store.maintenance();
+        let damage = maintenance.repair().unwrap();
+        let spaces = damage.lost.into_iter().map(|(space, _)| space);
+        let spaces = spaces.dedup().collect_vec();
+        let losses = maintenance.losses().unwrap();
+        let has_heard = |space| losses.has_heard_folder(space, None);
+        if self.has_folder && !spaces.iter().all(has_heard) {
+            return false;
         }
+
+        let result = maintenance.accept_losses(&spaces);
+        println!("{node} accepts its loss in {spaces:?}: {result:?}");
+        let Err(error) = result else {
+            self.count("careful acceptances");
+            return true;
+        };
+        assert_eq!(error.kind(), ErrorKind::Unreachable, "{error}");
+        self.count("refused acceptances");
+        if self.is_hasty {
+            self.save_peers(node, &[]);
+            maintenance.accept_losses(&spaces).unwrap();
+            self.save_peers(node, &self.peers_of(node));
+            self.has_accepted_early = true;
+            self.count("early acceptances");
+        }
+        self.is_hasty
     }
 
     /// Checks how the last step has changed a node.
@@ -382,7 +402,8 @@ impl Cluster {
     fn sync_all(&mut self) {
         let count = self.nodes.len();
         for _ in 0..3 {
-            for (node, peer) in iproduct!(0..count, 0..count) {
+            let peers = count + usize::from(self.placed_elsewhere.is_some());
+            for (node, peer) in iproduct!(0..count, 0..peers) {
                 if node != peer {
                     self.pull(node, peer);
                 } else if self.has_folder {
@@ -399,13 +420,13 @@ impl Cluster {
             return;
         };
         self.nodes[node].store.maintenance().repair().unwrap();
-        let mut peers = self.peers_of(node).into_iter().collect_vec();
+        let mut peers = self.peers_of(node);
         while !peers.is_empty() {
             let peer = peers.swap_remove(self.random.below(peers.len()));
             self.pull(node, peer);
             self.check(node);
         }
-        if self.nodes[node].has_losses() && self.has_heard_all(node) {
+        if self.nodes[node].has_losses() {
             self.accept(node);
             self.check(node);
         }
@@ -417,8 +438,18 @@ impl Cluster {
             self.accept_among_stale_peers();
         }
         self.sync_all();
+        if self.is_restorable {
+            assert!(
+                !self.nodes.iter().any(Node::has_losses),
+                "the repair does not end"
+            );
+            self.count("repairs without an operator");
+        }
         while let Some(node) = self.nodes.iter().position(Node::has_losses) {
-            self.accept(node);
+            assert!(
+                self.accept(node),
+                "{node} is refused although all have answered"
+            );
             self.check(node);
             self.sync_all();
         }
@@ -453,6 +484,6 @@ fn a_damaged_node_changes_no_healthy_one() {
 
     println!("{counts:?}");
     if has_default_seeds() {
-        assert_eq!(counts.len(), 6, "some case was never reached: {counts:?}");
+        assert_eq!(counts.len(), 8, "some case was never reached: {counts:?}");
     }
 }

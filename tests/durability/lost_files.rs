@@ -310,8 +310,13 @@ impl Run<'_> {
             return;
         }
         store.maintenance().repair().unwrap();
-        self.sync(store);
-        for store in [store, &self.healthy] {
+        let damaged = store;
+        for store in [damaged, &self.healthy.clone()] {
+            self.sync(damaged);
+            if self.case.transport == Transport::Folder {
+                // The stores were connected once, but now only share the folder.
+                delete_path(&store.directory().unwrap().join("peers.json"));
+            }
             for (space, _) in store.maintenance().repair().unwrap().lost {
                 store.maintenance().accept_loss(space).unwrap();
             }

@@ -273,7 +273,7 @@ fn a_damaged_log_is_not_repaired_from_the_index_of_a_clone() {
         space.get("piano").unwrap().unwrap().text.unwrap().as_str(),
         "plays piano"
     );
-    assert_eq!(space.get("chess").unwrap(), None);
+    assert_eq!(space.find("chess").unwrap(), None);
 }
 
 #[test]

@@ -166,13 +166,13 @@ fn a_text_that_the_log_never_had_is_reported_until_it_is_written_again() {
 
     let store = Store::open(&directory).unwrap();
     let maintenance = store.maintenance();
+    for refused in [maintenance.compact(), store.dump(&mut Vec::new())] {
+        assert_eq!(refused.unwrap_err().kind(), ErrorKind::Damaged);
+    }
     assert_eq!(
         maintenance.verify().unwrap().lost[0].1,
         Some(pattern("tea"))
     );
-    for refused in [store.dump(&mut Vec::new()), maintenance.compact()] {
-        assert_eq!(refused.unwrap_err().kind(), ErrorKind::Damaged);
-    }
 
     let space = store.space("space").unwrap();
     space

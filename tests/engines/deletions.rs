@@ -179,7 +179,7 @@ fn an_emptied_belief_is_only_hidden_while_a_damaged_log_may_have_lost_its_contin
 
     let maintenance = space.store().maintenance();
     maintenance.retract_episodes("s", first).unwrap();
-    assert_eq!(space.get("rain").unwrap(), None);
+    assert_eq!(space.find("rain").unwrap(), None);
     let stored = || writer.get(&name, &pattern("rain")).unwrap();
     assert!(stored().unwrap().embedding.is_some());
 

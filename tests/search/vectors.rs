@@ -187,7 +187,7 @@ fn partitions_yield_the_same_patterns_in_the_same_order_as_one_iterator() {
 }
 
 fn assert_matrix_matches_iterator(space: &Space, dimensions: usize) {
-    let patterns = space.iter().map(Result::unwrap);
+    let patterns = space.readable().map(Result::unwrap);
     let rows = patterns.filter_map(|pattern| Some((pattern.id, pattern.embedding?)));
     let (rows, others): (Vec<_>, Vec<_>) = rows.partition(|(_, row)| row.len() == dimensions);
     let (ids, rows): (Vec<_>, Vec<_>) = rows.into_iter().unzip();

@@ -2,11 +2,157 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::Write;
+use std::path::Path;
+use std::time::Duration;
 
 use consilience::{ErrorKind, Observation, Space, Store};
 use consilience_crdt::model::SpaceName;
+use tempfile::TempDir;
 
 use super::{dump, ids, load, rain};
+use crate::support::files::log_files;
+
+/// Counts the patterns of a listing, which must end with an error.
+fn readable(space: &Space) -> usize {
+    let mut listed: Vec<_> = space.iter().collect();
+    assert_eq!(
+        listed.pop().unwrap().unwrap_err().kind(),
+        ErrorKind::Damaged
+    );
+    listed.into_iter().map(Result::unwrap).count()
+}
+
+/// Flips a bit of `text` in the log. A second call undoes that.
+fn flip(store: &Path, text: &str) {
+    let path = log_files(store).remove(0);
+    let mut bytes = fs::read(&path).unwrap();
+    let rest = &text.as_bytes()[1..];
+    let at = bytes.windows(rest.len()).position(|each| each == rest);
+    bytes[at.unwrap() - 1] ^= 1;
+    // The file may be open.
+    let mut file = fs::OpenOptions::new().write(true).open(path).unwrap();
+    file.write_all(&bytes).unwrap();
+}
+
+/// Returns an open store in which the text of the pattern `lost` is damaged, but was never read.
+fn with_damaged_text() -> (TempDir, Space) {
+    let folder = tempfile::tempdir().unwrap();
+    let space = Store::open(&folder).unwrap().space("s").unwrap();
+    for id in ["first", "lost", "last"] {
+        let observation = Observation::new(id).episodes(["e1"]);
+        space
+            .observe(observation.text(format!("text of {id}")))
+            .unwrap();
+    }
+    space.store().status().unwrap();
+    flip(folder.path(), "text of lost");
+    (folder, space)
+}
+
+fn lost_count(space: &Space) -> usize {
+    let spaces = space.store().status().unwrap().spaces;
+    spaces.iter().map(|space| space.lost).sum()
+}
+
+#[test]
+fn any_read_marks_a_damaged_pattern_until_it_can_be_read_again() {
+    let reads: [fn(&Space); 3] = [
+        |space| assert_eq!(space.get("lost").unwrap_err().kind(), ErrorKind::Damaged),
+        |space| assert_eq!(readable(space), 2),
+        |space| drop(space.dump(&mut Vec::new()).unwrap_err()),
+    ];
+    for read in reads {
+        let (folder, space) = with_damaged_text();
+        assert_eq!(lost_count(&space), 0);
+        read(&space);
+        assert_eq!(lost_count(&space), 1);
+        space.cite("lost", ["e2"]).unwrap();
+        space.store().close();
+
+        let space = Store::open(&folder).unwrap().space("s").unwrap();
+        assert_eq!(lost_count(&space), 1);
+        flip(folder.path(), "text of lost");
+        assert_eq!(space.get("lost").unwrap().unwrap().episodes.len(), 2);
+        assert!(space.store().maintenance().verify().unwrap().is_empty());
+        assert_eq!(ids(&space).len(), 3);
+    }
+}
+
+#[test]
+fn a_lost_pattern_can_be_written_again_removed_and_erased() {
+    let changes: [fn(&Space); 4] = [
+        |space| {
+            space
+                .observe(Observation::new("lost").text("text of lost"))
+                .unwrap();
+        },
+        |space| assert!(space.remove("lost").unwrap()),
+        |space| {
+            assert_eq!(space.trash().put(["lost"], "ada").unwrap(), 1);
+            let kept = space.trash().get("lost").unwrap().unwrap();
+            assert_eq!(kept.pattern.episodes.len(), 1);
+        },
+        |space| drop(space.erase(["lost"], Duration::ZERO)),
+    ];
+    for (change, count) in changes.into_iter().zip([3, 2, 2, 2]) {
+        let (_folder, space) = with_damaged_text();
+        space.get("lost").unwrap_err();
+        change(&space);
+        assert_eq!((lost_count(&space), ids(&space).len()), (0, count));
+    }
+}
+
+#[test]
+fn a_store_that_has_lost_its_log_serves_no_beliefs_until_a_backup_or_an_acceptance() {
+    for has_backup in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Store::open(&folder).unwrap();
+        store.space("s").unwrap().observe(rain(1)).unwrap();
+        let plain = dump(&store.space("other").unwrap());
+        let mut backup = Vec::new();
+        store.dump(&mut backup).unwrap();
+        store.close();
+        fs::remove_file(log_files(folder.path()).remove(0)).unwrap();
+        fs::remove_dir_all(folder.path().join("index")).unwrap();
+
+        let store = Store::open(&folder).unwrap();
+        let space = store.space("s").unwrap();
+        space.observe(rain(2)).unwrap();
+        let lost = store.maintenance().repair().unwrap().lost;
+        store.close();
+        let store = Store::open(&folder).unwrap();
+        let space = store.space("s").unwrap();
+        store.load(&mut &plain[..], None).unwrap();
+        assert!(space.inspect().belief_summaries().unwrap().is_empty());
+        assert_eq!(space.get("rain-1").unwrap_err().kind(), ErrorKind::Damaged);
+
+        if has_backup {
+            store.load(&mut backup.as_slice(), None).unwrap();
+        } else {
+            store.maintenance().accept_loss(&lost[0].0).unwrap();
+        }
+        assert!(!space.inspect().belief_summaries().unwrap().is_empty());
+        assert_eq!(space.get("rain-1").unwrap().is_some(), has_backup);
+    }
+}
+
+#[test]
+fn a_repair_writes_back_the_deleted_log_of_an_open_store() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Store::open(&folder).unwrap();
+    let space = store.space("s").unwrap();
+    space.observe(rain(1)).unwrap();
+    fs::remove_file(log_files(folder.path()).remove(0)).unwrap();
+    space.observe(rain(2)).unwrap_err();
+
+    assert!(store.maintenance().repair().unwrap().is_empty());
+    space.observe(rain(3)).unwrap();
+    store.close();
+    fs::remove_dir_all(folder.path().join("index")).unwrap();
+    let space = Store::open(&folder).unwrap().space("s").unwrap();
+    assert_eq!(ids(&space), ["rain-1", "rain-3"]);
+}
 
 #[test]
 fn damage_is_reported_and_repaired() {
@@ -56,7 +202,7 @@ fn damage_is_reported_and_repaired() {
     let space = store.space("s").unwrap();
     let error = space.get("rain-20").unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Damaged);
-    assert_eq!(ids(&space).len(), 49);
+    assert_eq!(readable(&space), 49);
 
     store.maintenance().accept_loss(space.name()).unwrap();
     let rest = space.get("rain-20").unwrap().unwrap();
@@ -95,7 +241,7 @@ fn a_store_with_a_damaged_log_and_without_an_index_can_be_used() {
     let store = Store::open(&path).unwrap();
     let space = store.space("s").unwrap();
     space.observe(rain(51)).unwrap();
-    assert_eq!(ids(&space).len(), 51);
+    assert_eq!(readable(&space), 51);
 
     let damage = store.maintenance().repair().unwrap();
     assert_eq!(
@@ -112,7 +258,7 @@ fn a_store_with_a_damaged_log_and_without_an_index_can_be_used() {
 
     // A backup restores the pattern, but the store cannot tell whether anything else is missing.
     store.load(&mut dump.as_slice(), None).unwrap();
-    assert_eq!(ids(&space).len(), 52);
+    assert_eq!(readable(&space), 52);
     assert_eq!(store.maintenance().verify().unwrap().lost.len(), 1);
     store.maintenance().accept_loss(space.name()).unwrap();
     assert!(store.maintenance().verify().unwrap().is_empty());
@@ -143,11 +289,11 @@ fn one_damaged_record_costs_at_most_one_pattern() {
 
         let store = Store::open(folder.path()).unwrap();
         assert_eq!(store.maintenance().verify().unwrap().records, 1);
-        assert!(ids(&store.space("one").unwrap()).len() >= 49);
+        assert!(store.space("one").unwrap().iter().flatten().count() >= 49);
         store.maintenance().repair().unwrap();
         drop(store);
         let store = Store::open(folder.path()).unwrap();
-        assert!(ids(&store.space("one").unwrap()).len() >= 49);
+        assert!(store.space("one").unwrap().iter().flatten().count() >= 49);
     }
 }
 
@@ -232,7 +378,7 @@ fn a_damaged_embedding_hides_only_its_own_pattern() {
     fs::write(&path, log).unwrap();
 
     // Check both before the damage is known and with a rebuilt search index.
-    assert_eq!(ids(&space), ["a", "c"]);
+    assert_eq!(readable(&space), 2);
     assert_eq!(similar(&space), ["c", "a"]);
     drop(space);
     let space = Store::open(folder.path()).unwrap().space("s").unwrap();

@@ -22,7 +22,7 @@ fn write(space: &Space, id: &str, text: &str) {
 }
 
 fn text(space: &Space, id: &str) -> Option<String> {
-    Some(space.get(id).unwrap()?.text?.to_string())
+    Some(space.find(id).unwrap()?.text?.to_string())
 }
 
 fn erase(space: &Space, id: &str) {

@@ -213,7 +213,7 @@ fn verify_shared_memory(memory: &Listed, cli: &Cli) -> Result<()> {
     )
 }
 
-pub fn repair(accept_loss: bool, cli: &Cli) -> Result<()> {
+pub fn repair(accept_loss: bool, yes: bool, cli: &Cli) -> Result<()> {
     let store = open(cli).or_else(|failure| {
         // Try to repair the FORMAT file. If that is not the cause, report the original error.
         let may_be_format = matches!(failure.code, Code::Negative | Code::NoStore);
@@ -234,7 +234,7 @@ pub fn repair(accept_loss: bool, cli: &Cli) -> Result<()> {
     let files = damaged_files(&store, cli)?;
     report(&store, &damage, &files, &[], cli)?;
     if !damage.lost.is_empty() {
-        losses::settle(&store, &damage, accept_loss, cli)?;
+        losses::settle(&store, &damage, accept_loss, yes, cli)?;
     }
     ensure(files.is_empty(), "")
 }
@@ -342,11 +342,16 @@ fn count_expired(space: &Space) -> Result<usize> {
         return Ok(0);
     };
     let mut count = 0;
-    for tombstone in tombstones.iter().flatten() {
+    for tombstone in tombstones.readable().flatten() {
         let id = &tombstone.id;
         // The store's own records have ids that start with NUL.
         let has_text = tombstone.text.is_some() && !id.as_str().starts_with('\0');
-        if has_text && matches!((space.trash().get(id), space.get(id)), (Ok(None), Ok(None))) {
+        if has_text
+            && matches!(
+                (space.trash().get(id), space.find(id)),
+                (Ok(None), Ok(None))
+            )
+        {
             count += 1;
         }
     }

@@ -121,6 +121,15 @@ pub fn read(path: &Path) -> Result<Store> {
 pub fn space(cli: &Cli, store: &Store) -> Result<Space> {
     match store.existing_space(default_space(cli, store)?) {
         Err(error)
+            if error.kind() == ErrorKind::NotFound && store.maintenance().may_lack_spaces()? =>
+        {
+            let repair = cli.hint("repair");
+            Err(
+                format!("{error}, but its log is damaged and may have lost it: run `{repair}`")
+                    .into(),
+            )
+        }
+        Err(error)
             if error.kind() == ErrorKind::NotFound
                 && !is_dropped(store, DEFAULT_SPACE)
                 && named_space(cli).is_none()
@@ -192,7 +201,7 @@ pub fn space_to_remove_from(cli: &Cli, store: &Store) -> Result<Space> {
 
 /// Warns if changes to `space` may not leave this node.
 pub fn warn_if_quarantined(cli: &Cli, store: &Store, space: &Space) {
-    if matches!(store.maintenance().losses(), Ok(losses) if losses.has_damaged_log(space.name())) {
+    if store.maintenance().has_damaged_log(space.name()) == Ok(true) {
         let repair = cli.hint("repair");
         say!(
             "warning: the log of this store is damaged, so other nodes may refuse its changes until \

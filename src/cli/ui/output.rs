@@ -155,6 +155,28 @@ impl Cli {
         print(table(fields, rows))
     }
 
+    /// Encodes what [`Cli::rows`] would print of a row.
+    pub fn pack_row(&self, fields: &str, mut row: Value) -> Box<str> {
+        if !self.json {
+            let cells = columns(fields).into_iter();
+            row = cells.map(|(_, field)| row[field].take()).collect();
+        }
+        row.to_string().into()
+    }
+
+    /// Like [`Cli::rows`], for the results of [`Cli::pack_row`].
+    pub fn packed_rows(&self, fields: &str, rows: impl Iterator<Item = Box<str>>) -> Result<()> {
+        if self.json {
+            return print(rows);
+        }
+        let columns = columns(fields);
+        let unpack = |row: Box<str>| {
+            let cells: Vec<Value> = serde_json::from_str(&row).expect("it was packed as an array");
+            Value::from_iter(columns.iter().map(|(_, field)| *field).zip(cells))
+        };
+        self.rows(fields, rows.map(unpack))
+    }
+
     /// Like [`Cli::rows`], but shows each row as a block in a terminal.
     pub fn blocks(&self, fields: &str, rows: impl IntoIterator<Item = Value>) -> Result<()> {
         if !self.is_for_terminal() {

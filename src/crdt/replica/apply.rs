@@ -278,7 +278,7 @@ impl<S: Storage + ?Sized> Replica<S> {
                 _ if !lost.lacks_only_contents() => {
                     Some(self.lost_with_random_digest(Some(event.pattern.clone()), versions))
                 }
-                Some(IndexChange::Pattern(_, Some(new))) => new.missing_contents(),
+                Some(IndexChange::Pattern(_, Some(new))) => self.unreadable_contents(new)?,
                 _ => None,
             };
             self.set_lost(key, lost, &mut rows);

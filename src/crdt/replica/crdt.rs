@@ -22,7 +22,7 @@ impl<S: Storage> Replica<S> {
     /// Pulls from `peer` in process, with the same protocol that nodes use over the network, and
     /// completes any merge.
     pub fn pull_from<T: Storage>(&mut self, peer: &mut Replica<T>) -> Result<Outcome> {
-        let mut client = Client::default().without_size_limit();
+        let mut client = Client::default();
         let outcome = pull_with(peer, |response| match response {
             None => client.pull(self),
             Some(response) => client.receive(self, response),

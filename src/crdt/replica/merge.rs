@@ -289,7 +289,10 @@ impl<S: Storage + ?Sized> Replica<S> {
         let theirs = state.map_or_default(|state| state.entries);
         self.merge_entries(key, &mut entries, &theirs, catch_up);
         let stored = pattern.and_then(|pattern| Stored::new(&pattern, entries, contents));
-        let lost = stored.as_ref().and_then(Stored::missing_contents);
+        let lost = match &stored {
+            Some(stored) if self.lost.contains_key(&key) => self.unreadable_contents(stored)?,
+            stored => stored.as_ref().and_then(Stored::missing_contents),
+        };
         self.set_pattern(key, stored, rows);
         if stays_lost {
             return self.merge_lost(key, catch_up, rows);

@@ -10,8 +10,9 @@
 //! flag replaces it before the next catch-up, because the replica's version vector covers missing
 //! entries too. Merges handle the mark only in a replay.
 //!
-//! Damage is detected when a record is read. While the index is intact, a repair, a compaction or a
-//! merge marks patterns as lost, and a pull asks for a pattern only once it is marked.
+//! Damage is detected when a record is read, and a pull asks for a pattern only once it is marked
+//! as lost. [`Replica::check_contents`] marks it in the index alone, so the mark ends if the record
+//! can be read again. A compaction or a merge also drops the unreadable contents.
 //!
 //! If the log is damaged and the index is gone, any pattern may be incomplete:
 //! `repair/damaged_log.rs` describes that case.
@@ -27,10 +28,14 @@ use super::state::{Batch, Replica};
 use super::storage::{
     IndexChange, Lost, Places, Record, State, Storage, Stored, check_all_contents,
 };
-use crate::model::codec::{content_digest, digest, encode, entries_digest};
+use crate::model::codec::{content_digest, entries_digest};
 use crate::model::{Content, Digest, Entries, Key, PatternId, Versions};
 
-/// Maximum number of lost patterns that one pull tries to restore.
+/// A hash of each loss record of a replica. A source that has answered for all of them has also
+/// answered for what remains after a partial repair.
+pub type LossId = Arc<[u64]>;
+
+/// Maximum number of lost patterns that one request asks for.
 pub(super) const RESTORE_MAX: usize = 1024;
 
 impl<S: Storage + ?Sized> Replica<S> {
@@ -80,17 +85,49 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// Identifies what this replica has lost, so that its store can record which peers it has asked
-    /// since. Returns `None` if nothing is lost, or more than one pull asks for.
-    pub fn loss_id(&self) -> Option<Digest> {
-        if !(1..=RESTORE_MAX).contains(&self.lost.len()) {
-            return None;
+    /// since. Returns `None` if nothing is lost.
+    pub fn loss_id(&self) -> Option<LossId> {
+        // Both are hashes already.
+        let start = |digest: &Digest| {
+            digest
+                .0
+                .first_chunk()
+                .copied()
+                .map_or(0, u64::from_le_bytes)
+        };
+        let part = |(key, lost): (&Key, &Lost)| start(key) ^ start(&lost.digest);
+        (!self.lost.is_empty()).then(|| self.lost.iter().map(part).collect())
+    }
+
+    /// Reads the contents of a pattern, and marks it as lost if any is damaged or missing. Ends the
+    /// mark if all can be read. Returns whether the mark has changed. Writes nothing to the log.
+    pub fn check_contents(&mut self, key: Key) -> Result<bool> {
+        self.merge_all()?;
+        let Some(stored) = self.stored(&key)?.filter(|_| !self.has_lost_entries(&key)) else {
+            return Ok(false);
+        };
+        let lost = self.unreadable_contents(&stored)?;
+        if lost.is_some() == self.lost.contains_key(&key) {
+            return Ok(false);
         }
-        let digests: Vec<_> = self
-            .lost
-            .iter()
-            .map(|(key, lost)| (key, lost.digest))
-            .collect();
-        Some(digest(&encode(&digests)))
+
+        let mut rows = Vec::new();
+        self.digests.set(key, Some(stored.leaf()));
+        self.set_lost(key, lost, &mut rows);
+        self.change_index(rows)?;
+        Ok(true)
+    }
+
+    /// Like [`Stored::missing_contents`], but also reads the contents.
+    pub(super) fn unreadable_contents(&self, stored: &Stored) -> Result<Option<Lost>> {
+        let readable = self.readable_contents(&stored.pattern, &stored.contents)?;
+        for (digest, place) in &stored.contents {
+            if !readable.contains_key(digest) {
+                // This tells the storage that its log is damaged.
+                unless_damaged(self.storage.after_damage(place.record))?;
+            }
+        }
+        Ok(stored.loss_with(readable.len()))
     }
 
     /// Whether a pattern is lost, and some of its entries may be missing.
@@ -205,8 +242,11 @@ impl<S: Storage + ?Sized> Replica<S> {
 
         let with_digest = |content| (content_digest(&pattern, &content), content);
         let mut contents: BTreeMap<_, _> = contents.into_iter().map(with_digest).collect();
+        let mut own_count = usize::MAX;
         if let Some(own) = self.stored(&key)?.filter(|own| own.digest == lost_digest) {
-            contents.extend(self.readable_contents(&pattern, &own.contents)?);
+            let readable = self.readable_contents(&pattern, &own.contents)?;
+            own_count = readable.len();
+            contents.extend(readable);
             entries = own.entries;
         }
         let state = with_contents(pattern.clone(), entries, &mut contents);
@@ -220,6 +260,13 @@ impl<S: Storage + ?Sized> Replica<S> {
                 lost: None,
             })?;
             self.record(Record::Restored(pattern))?;
+        } else if state.contents.len() > own_count {
+            // Accepting the loss would take these contents from the peer.
+            self.record(Record::Snapshot {
+                key,
+                state: Some(state),
+                lost: self.lost.get(&key).cloned(),
+            })?;
         }
         Ok(is_restored)
     }
@@ -250,7 +297,12 @@ impl Lost {
 impl Stored {
     /// Returns the loss record for a pattern that has all its entries, if it lacks contents.
     pub(super) fn missing_contents(&self) -> Option<Lost> {
-        let found = check_all_contents(&self.pattern, &self.entries, self.contents.len());
+        self.loss_with(self.contents.len())
+    }
+
+    /// Returns the loss record, unless the pattern refers to no more than `count` contents.
+    fn loss_with(&self, count: usize) -> Option<Lost> {
+        let found = check_all_contents(&self.pattern, &self.entries, count);
         found.is_err().then(|| Lost {
             pattern: Some(self.pattern.clone()),
             versions: Arc::default(),

@@ -234,6 +234,7 @@ impl<S: Storage + ?Sized> Replica<S> {
             stored
                 .contents
                 .retain(|digest, _| contents.contains_key(digest));
+            lost.take_if(|lost| lost.lacks_only_contents());
             lost = lost.or_else(|| stored.missing_contents());
             state = Some(State {
                 pattern: stored.pattern,

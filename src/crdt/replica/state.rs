@@ -154,6 +154,21 @@ impl<S: Storage + ?Sized> Replica<S> {
         stored.map(|stored| self.resolve(stored.into())).transpose()
     }
 
+    /// Like [`Replica::get`], but returns a pattern without its unreadable contents.
+    pub fn get_remainder(&self, pattern: &PatternId) -> Result<Option<Pattern>> {
+        let Some(mut stored) = self.stored(&self.key(pattern))? else {
+            return Ok(None);
+        };
+        let mut contents = self.readable_contents(pattern, &stored.contents)?;
+        stored
+            .entries
+            .drop_missing_contents(|digest| contents.contains_key(digest));
+        Pattern::read(stored.pattern, stored.entries, |digest| {
+            Ok(contents.remove(digest))
+        })
+        .map(Some)
+    }
+
     /// Resolves entries and their embeddings and texts into the value that applications see.
     pub(super) fn resolve(&self, excerpt: Excerpt) -> Result<Pattern> {
         let mut contents = self.contents(&excerpt.pattern, &excerpt.contents)?;

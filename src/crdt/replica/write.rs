@@ -2,7 +2,7 @@
 
 pub(super) mod restore;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::error::{Error, Result, unless_damaged};
 use super::rules::Rule;
@@ -22,6 +22,10 @@ const EVENT_SIZE: usize = codec::EVENT_MAX - 128 * 1024;
 /// not computed.
 const UNMEASURED_EPISODES: usize = 1_000;
 
+/// The episodes in each event of an addition that is too large for one. The longest ids then take
+/// half of an event.
+const SPLIT_EPISODES: usize = 8192;
+
 /// A process switches to a new actor after this many events. This bounds the cost of a fork, which
 /// adds a version vector row of about 16 bytes per event of the actor.
 const EVENTS_PER_ACTOR: u64 = 16_384;
@@ -36,8 +40,8 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// if the change contains nothing new.
     ///
     /// `now` is in milliseconds since the Unix epoch. Fails if the change is invalid, if the
-    /// storage fails, or if the pattern is lost and the change is neither an observation nor a
-    /// citation.
+    /// storage fails, or if the pattern has lost entries and the change is neither an observation
+    /// nor a citation.
     pub fn write(&mut self, change: &Change, now: u64) -> Result<Vec<Event>> {
         self.write_hashed(change, change.digests(), now)
     }
@@ -71,8 +75,7 @@ impl<S: Storage + ?Sized> Replica<S> {
 
         let pattern = change.pattern();
         let key = self.key(pattern);
-        let is_lost = self.lost.contains_key(&key);
-        if is_lost
+        if self.has_lost_entries(&key)
             && !matches!(
                 change,
                 Change::Observe(_) | Change::CiteMissing(..) | Change::CiteAgain(..)
@@ -133,7 +136,12 @@ impl<S: Storage + ?Sized> Replica<S> {
             return Ok(None);
         };
         let mut missing = excerpt.entries.contents();
-        missing.retain(|digest| !excerpt.contents.contains_key(digest));
+        if self.lost.contains_key(&self.key(pattern)) {
+            let readable = self.readable_contents(pattern, &excerpt.contents)?;
+            missing.retain(|digest| !readable.contains_key(digest));
+        } else {
+            missing.retain(|digest| !excerpt.contents.contains_key(digest));
+        }
         if missing.is_empty() {
             return Ok(None);
         }
@@ -185,8 +193,8 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
     }
 
-    /// Turns a planned change into one or more events and records them. The first event carries all
-    /// additions and later ones only removals, so no new data is lost if a crash prevents the rest.
+    /// Turns a planned change into one or more events and records them. No removal precedes an
+    /// addition, so a peer that has only the first events lacks no data.
     pub fn write_plan(
         &mut self,
         id: &PatternId,
@@ -202,8 +210,18 @@ impl<S: Storage + ?Sized> Replica<S> {
             removes: mut pending_removes,
             mut contents,
         } = plan;
+        let mut pending_episodes = BTreeSet::new();
+        if writes.episodes.len() > SPLIT_EPISODES
+            && codec::size(&writes, writes.episodes.len()) > EVENT_SIZE
+        {
+            pending_episodes = std::mem::take(&mut writes.episodes);
+        }
+        let mut pending_episodes = pending_episodes.into_iter();
+
         let mut events = Vec::with_capacity(1);
-        while events.is_empty() || !pending_removes.is_empty() {
+        while events.is_empty() || pending_episodes.len() > 0 || !pending_removes.is_empty() {
+            let episodes = pending_episodes.by_ref().take(SPLIT_EPISODES);
+            writes.episodes.extend(episodes);
             let is_short =
                 pending_removes.is_empty() && writes.episodes.len() < UNMEASURED_EPISODES;
             let mut size = if is_short {
@@ -213,14 +231,16 @@ impl<S: Storage + ?Sized> Replica<S> {
             };
 
             let mut removes = BTreeMap::new();
-            while let Some(next) = pending_removes.first_entry() {
+            while pending_episodes.len() == 0
+                && let Some(next) = pending_removes.first_entry()
+            {
                 let episodes = if let Parts::Some { episodes, .. } = next.get() {
                     episodes.len()
                 } else {
                     0
                 };
                 size += codec::size(next.get(), episodes);
-                let must_include = removes.is_empty() && !events.is_empty();
+                let must_include = removes.is_empty() && !events.is_empty() && writes.is_empty();
                 if size > EVENT_SIZE && !must_include {
                     break;
                 }

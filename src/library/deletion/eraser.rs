@@ -189,8 +189,8 @@ impl Files {
         }
     }
 
-    /// Removes what a cleanup would otherwise copy to the new log. Returns whether any file may have
-    /// data that the due requests erase.
+    /// Removes what a cleanup would otherwise copy to the new log. Returns whether any file may
+    /// have data that the due requests erase.
     fn prepare(&self, review: &Review) -> Result<bool> {
         if !review.is_due() || !self.writer.may_have_data_of(review.erased_spaces())? {
             return Ok(false);

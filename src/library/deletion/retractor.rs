@@ -187,12 +187,12 @@ impl Retractor {
     /// The erased spaces that a read has to update, although they may not have changed: the records
     /// of all feeds have, or the clock was set back.
     pub fn outdated_erasures(&self) -> Vec<SpaceName> {
-        let records = RecordsVersion::read(&self.writer).ok();
+        let records = RecordsVersion::read(&self.writer);
         let mut spaces = Vec::new();
         for (space, watched) in &*lock(&self.erased_spaces) {
             if let Ok(progress) = watched.progress.try_lock()
                 && let Some(erasure) = progress.erasure
-                && (Some(progress.records) != records || erasure.is_in_future())
+                && (progress.records != records || erasure.is_in_future())
             {
                 spaces.push(space.clone());
             }
@@ -404,7 +404,7 @@ impl Progress {
         let header = watched.sentinels.header(writer)?;
         let time = header.erased_at().filter(|_| watched.is_main);
         if time.is_some() {
-            let records = RecordsVersion::read(writer)?;
+            let records = RecordsVersion::read(writer);
             if std::mem::replace(&mut self.records, records) != records {
                 self.erasure = None;
             }

@@ -14,6 +14,7 @@ use consilience_crdt::model::{Actor, Change, Dot, EpisodeId, Invalid, Key, Patte
 use consilience_crdt::replica::AnyReplica;
 
 use super::request::{Erasure, ErasureIo, ID_PREFIX};
+use crate::tombstone::space_of;
 
 /// Prefixes of the fields that hold a request's pattern keys and removal events.
 const KEY: &str = "key-";
@@ -39,6 +40,12 @@ pub struct Held {
 /// member list's name, so it is neither replicated nor displayed.
 pub fn space() -> SpaceName {
     SpaceName::membership_space(digest(b"consilience 1 requests to erase"))
+}
+
+/// The hidden local space in which a node records the writes of its engines: see
+/// `deletion/retractor/space_erasure.rs`.
+pub fn engine_records() -> SpaceName {
+    space_of(&SpaceName::new(".feed/erasures").expect("the name is short"))
 }
 
 /// Stores the given requests, skipping those that are already known, invalid or expired.

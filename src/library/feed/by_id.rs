@@ -63,7 +63,7 @@ impl Run<'_> {
         let previous = if is_admitted {
             self.read(&self.spaces.reported, &id, &[&new.episodes, &restored])
         } else {
-            self.spaces.reported.get(&id)
+            self.spaces.reported.find(&id)
         };
         let mut previous = match previous {
             // The record is node-local, so no peer can repair it. At worst, losing it lets a
@@ -155,7 +155,7 @@ impl Run<'_> {
             return space.excerpt(id, sought.iter().copied().flatten().cloned().collect());
         }
 
-        let pattern = space.get(id)?;
+        let pattern = space.find(id)?;
         if let Some(Pattern { episodes, .. }) = &pattern
             && episodes.len() >= known_size.max(large_episodes())
         {
@@ -174,7 +174,7 @@ impl Run<'_> {
         let index = &mut self.state.tombstones;
         // Most reports meet no tombstone, and need not read the stored pattern.
         if !index.applicable_by_id(new, false).is_empty() {
-            let stored = self.spaces.patterns.get(&new.pattern)?.map(Arc::new);
+            let stored = self.spaces.patterns.find(&new.pattern)?.map(Arc::new);
             let tombstones = index.applicable_by_id(new, stored.is_some());
             let with_stored = |index: &usize| (*index, Vec::from_iter(stored.clone()));
             let related: Related = tombstones.iter().map(with_stored).collect();

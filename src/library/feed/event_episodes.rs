@@ -26,7 +26,7 @@ impl Spaces {
         };
         if !self
             .reported
-            .iter()
+            .readable()
             .next()
             .transpose()?
             .is_some_and(|first| has_event_episodes(&first))
@@ -34,12 +34,12 @@ impl Spaces {
             return Ok(());
         }
 
-        let reports = self.reported.iter().collect::<Result<Vec<_>, _>>()?;
+        let reports = self.reported.readable().collect::<Result<Vec<_>, _>>()?;
         for batch in reports.chunks(BATCH_SIZE) {
             let mut changes = Vec::new();
             let mut tombstone_updates = Vec::new();
             for previous in batch {
-                let Some(stored) = self.patterns.get(&previous.id)? else {
+                let Some(stored) = self.patterns.find(&previous.id)? else {
                     continue;
                 };
 

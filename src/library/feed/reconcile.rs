@@ -131,7 +131,7 @@ impl Run<'_> {
         if opinions.any(|opinion| opinion.replica == own) {
             return Ok(true);
         }
-        match self.spaces.reported.get(&pattern.id) {
+        match self.spaces.reported.find(&pattern.id) {
             Err(error) if error.kind() == ErrorKind::Damaged => Ok(true),
             previous => {
                 Ok(previous?

@@ -292,7 +292,7 @@ impl ServedBeliefs {
             {
                 return Ok(None);
             }
-            space.summaries().map(Some)
+            space.trusted_summaries()
         };
         Ok(unless_dropped(read())?.flatten())
     }

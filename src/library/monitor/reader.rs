@@ -335,7 +335,7 @@ fn read_changes(space: &Space, cursor: Option<Cursor>, changes: &mut Vec<Value>)
     };
 
     for id in ids.iter().take(limit) {
-        let pattern = match space.get(id) {
+        let pattern = match space.find(id) {
             Err(error) if error.kind() == ErrorKind::Damaged => continue,
             pattern => pattern?,
         };

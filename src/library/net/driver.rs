@@ -26,6 +26,7 @@ use super::proto::{
     CallId, ClusterKey, Command, Input, Now, Output, Response, Setup, SharedTicket, SpaceState,
     State, StoredSpaces, TICK, Ticket,
 };
+use super::repairs::Repairs;
 use super::request::{Query, Reply, Request};
 use super::settings::{Settings, parse_addresses};
 use super::transport::{
@@ -129,6 +130,7 @@ struct Driver {
     state: State,
     transport: Transport,
     jobs: Jobs,
+    repairs: Repairs,
     files: Files,
     writer: Writer,
     /// The state machine knows the changes to the store's spaces up to here.
@@ -206,6 +208,7 @@ impl Driver {
             state,
             transport,
             jobs: Jobs::new(writer.clone(), id),
+            repairs: Repairs::new(writer.clone(), files.keyring.directory().map(Into::into)),
             files: files.clone(),
             writer: writer.clone(),
             cursor,
@@ -263,7 +266,8 @@ impl Driver {
                 _ = ticks.tick() => {
                     log_filter.update();
                     self.update_traffic();
-                    self.handle_all([Input::Tick]);
+                    let heard = self.repairs.on_tick(&self.state, &self.transport, now());
+                    self.handle_all(heard.into_iter().chain([Input::Tick]));
                     self.publish_first_sync();
                     if let Some(name) = self.yielded_name && self.state.is_released(name, now()) {
                         self.restart = Some(Restart::RetakeName(name));
@@ -272,6 +276,8 @@ impl Driver {
             }
         }
 
+        // A single sync can end before the first round.
+        self.repairs.run(&self.state, &self.transport, now());
         let outputs = self.state.stop(now());
         self.perform_all(outputs);
         self.transport.disconnect_all().await;

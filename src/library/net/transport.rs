@@ -4,7 +4,6 @@
 //! out [`Action`]s. It decides nothing about peers. It does enforce the limits on memory and
 //! message size, because only it sees the raw data.
 
-mod batch;
 mod channel;
 mod clone_handshake;
 mod connections;
@@ -13,6 +12,7 @@ mod event;
 mod gate;
 mod gossip;
 mod inbound;
+mod inquiries;
 mod links;
 mod listen;
 mod meter;
@@ -258,6 +258,13 @@ impl Transport {
         self.addresses.best(&self.swarm)
     }
 
+    /// Has all links ask about the lost data that their peers have yet to answer for. Returns the
+    /// peers that cannot be asked.
+    pub fn inquire(&self) -> impl Iterator<Item = PeerId> {
+        self.shared.inquiries.send_replace(());
+        self.links.without_inquiries.iter().copied()
+    }
+
     /// Carries out an action. Returns an input if it fails at once.
     pub fn perform(&mut self, action: Action) -> Option<Input> {
         let swarm = &mut self.swarm;
@@ -408,11 +415,18 @@ impl Transport {
                 connection_id,
                 peer_id,
                 info,
-            }) => Some(Input::Accepted {
-                peer: peer_id,
-                connection: self.connections.id(connection_id)?,
-                listen_addresses: info.listen_addrs,
-            }),
+            }) => {
+                if sync::answers_inquiries(&info.agent_version) {
+                    self.links.without_inquiries.remove(&peer_id);
+                } else {
+                    self.links.without_inquiries.insert(peer_id);
+                }
+                Some(Input::Accepted {
+                    peer: peer_id,
+                    connection: self.connections.id(connection_id)?,
+                    listen_addresses: info.listen_addrs,
+                })
+            }
             BehaviourEvent::Mdns(event) | BehaviourEvent::MdnsV6(event) => Some(match event {
                 mdns::Event::Discovered(records) => Input::Discovered(addresses(records)),
                 mdns::Event::Expired(records) => Input::DiscoveryExpired(addresses(records)),

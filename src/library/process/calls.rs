@@ -43,7 +43,7 @@ use crate::writer::{
 
 /// The version of the encoding of all calls and results. A test in `calls/encoding.rs` fails if
 /// the encoding changes while this number does not.
-pub const VERSION: u32 = 8;
+pub const VERSION: u32 = 9;
 
 /// A call whose result has the type `T`.
 pub struct Request<T> {
@@ -134,6 +134,9 @@ macro_rules! calls {
 
         /// Executes a call. `client` is the state of the pull in progress on this connection.
         pub fn dispatch($local: &Local, $client: &mut Client, $mode: ReadMode, call: Call) -> Result<Reply> {
+            if matches!(call, Call::Repair) {
+                $local.writer.restore_deleted_files()?;
+            }
             if call.is_write() {
                 $local.check_writable()?;
             }
@@ -364,6 +367,14 @@ calls! {
         => writer.known_damage()?;
     has_damaged_log = HasDamagedLog(space: SpaceName) -> bool, Read, SHORT, encode, Nothing
         => writer.has_damaged_log(&space);
+    /// Returns whether a pattern that is absent may have been lost.
+    may_lack_patterns = MayLackPatterns(space: SpaceName) -> bool, Read, SHORT, encode, Nothing
+        => writer.may_lack_patterns(&space);
+    may_lack_removals = MayLackRemovals(space: SpaceName) -> bool, Read, SHORT, encode, Nothing
+        => writer.may_lack_removals(&space);
+    /// Fails if a listing of the space may have left out patterns.
+    check_complete = CheckComplete(space: SpaceName) -> (), Read, SHORT, encode, Nothing
+        => writer.check_complete(&space)?;
     losses = Losses -> BTreeMap<SpaceName, Loss>, Read, SHORT, encode_fields, Nothing
         => writer.losses()?;
     start_dump = StartDump(space: SpaceName) -> DumpStart, Read, LONG, encode_fields, state(space)

@@ -78,6 +78,8 @@ pub struct Disk {
     starts_after_damage: BTreeMap<Position, StartRecords>,
     /// The gaps that a replay can skip: see `continuity.rs`.
     missing_tails: Vec<Range<Position>>,
+    /// Whether the replay skips a gap for which it cannot tell which spaces have lost writes.
+    pub has_unattributed_gap: bool,
     /// The replay cost of the records that were missing from the index on open: see
     /// `replay_cost`.
     pub unindexed: usize,
@@ -232,6 +234,7 @@ impl Disk {
             last_damage: None,
             starts_after_damage: BTreeMap::new(),
             missing_tails: Vec::new(),
+            has_unattributed_gap: false,
             unindexed: 0,
             rebuild: None,
             checkpoint: None,

@@ -27,15 +27,15 @@ pub(super) mod runs;
 mod segments;
 mod set_aside;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use consilience_crdt::replica::Position;
 
 use self::files::Files;
-use super::sharing::copy_error;
+use super::sharing::{copy_error, lock};
 use crate::platform::is_bad_sector;
 
 /// The reserved space number of an extent record, and of a drop record: see `drops.rs`.
@@ -81,6 +81,9 @@ pub struct Log {
     read_size: AtomicUsize,
     /// See [`Log::take_read_failure`].
     read_failure: OnceLock<io::Error>,
+    /// The start and end of each damaged range. Every space meets them, and a search for the end
+    /// reads the rest of a file.
+    damaged: Mutex<BTreeMap<Position, Position>>,
 }
 
 /// A record in the log.
@@ -165,6 +168,7 @@ impl Log {
             must_truncate_tail: false,
             read_size: AtomicUsize::new(FIRST_READ),
             read_failure: OnceLock::new(),
+            damaged: Mutex::default(),
         };
 
         if log.starts.is_empty() {
@@ -442,7 +446,15 @@ impl Log {
 
     /// The position of the first valid record after a damaged one, or the end of the log.
     pub fn after_damage(&self, damaged: Position) -> io::Result<Position> {
-        Ok(self.next_readable(damaged + 1)?.unwrap_or(self.end()))
+        if let Some(next) = lock(&self.damaged).get(&damaged) {
+            return Ok(*next);
+        }
+        let next = self.next_readable(damaged + 1)?.unwrap_or(self.end());
+        // The next write begins at the durable end, whatever becomes of the buffered records.
+        if next <= self.synced {
+            lock(&self.damaged).insert(damaged, next);
+        }
+        Ok(next)
     }
 
     /// Deletes the files that only contain records before this position.
@@ -470,6 +482,7 @@ impl Log {
             "buffered records depend on their position"
         );
         self.files.cut(end)?;
+        lock(&self.damaged).clear();
         self.synced = end;
         self.must_truncate_tail = false;
         Ok(())

@@ -56,12 +56,21 @@ impl Space {
     }
 
     /// Whether the beliefs may include removed ones: the space was added again and its tombstones
-    /// are not back, or this node has yet to apply its erasure. Ask before reading them.
+    /// are not back, damage may have taken some, or this node has yet to apply its erasure. Ask
+    /// before reading them.
     pub(crate) fn awaits_removals(&self) -> Result<bool> {
         let is_erased = self.read_locally(Shows::state, |local| {
             local.retractor.has_unapplied_erasure(&self.name)
         });
-        Ok(is_erased.unwrap_or(Ok(false))? || self.call(Call::awaits_tombstones)?)
+        Ok(is_erased.unwrap_or(Ok(false))?
+            || self.call(Call::awaits_tombstones)?
+            || self.call(Call::may_lack_removals)?)
+    }
+
+    /// Returns the summaries, unless reading them has revealed a damaged tombstone.
+    pub(crate) fn trusted_summaries(&self) -> Result<Option<Arc<BeliefSummaries>>> {
+        let summaries = self.summaries()?;
+        Ok((!self.call(Call::may_lack_removals)?).then_some(summaries))
     }
 
     /// Brings the groups up to date, and calls `read` with the stored patterns and the cache while
@@ -126,7 +135,7 @@ impl Space {
         tombstones: &TombstoneIndex,
         indices: impl IntoIterator<Item = usize>,
     ) -> Result<Related> {
-        let with_pattern = |index: usize| match self.get(&tombstones.all()[index].pattern.id) {
+        let with_pattern = |index: usize| match self.find(&tombstones.all()[index].pattern.id) {
             Err(error) if error.kind() == ErrorKind::Damaged => Ok((index, Vec::new())),
             pattern => Ok((index, pattern?.map(Arc::new).into_iter().collect())),
         };
@@ -158,7 +167,7 @@ impl Space {
 
     /// Reads all patterns, without the automatic writes that tombstones suppress.
     pub(crate) fn visible_patterns(&self) -> Result<Vec<Pattern>> {
-        let patterns = self.iter().collect::<Result<Vec<_>>>()?;
+        let patterns = self.readable().collect::<Result<Vec<_>>>()?;
         let mut overrides = self.overrides(&patterns)?;
         let visible = |pattern: Pattern| match overrides.remove(&pattern.id) {
             Some(replacement) => replacement.map(Arc::unwrap_or_clone),
@@ -174,12 +183,13 @@ impl Inspector<'_> {
     ///
     /// The result is empty while this node does not know what was removed: in a new store with
     /// configured peers until its first sync, and in a space that was added again until its
-    /// tombstones are back. It is also empty while an erasure of the space cannot be applied.
+    /// tombstones are back. It is also empty while an erasure of the space cannot be applied, and
+    /// from damage that may have taken removals until its repair has ended.
     pub fn belief_summaries(&self) -> Result<Arc<BeliefSummaries>> {
         if self.space.store.awaits_first_sync()? || self.space.awaits_removals()? {
             return Ok(Arc::default());
         }
-        self.space.summaries()
+        Ok(self.space.trusted_summaries()?.unwrap_or_default())
     }
 
     /// Counts the ways in which the patterns of this space overlap.

@@ -249,7 +249,7 @@ impl Cluster<'_> {
     pub fn existing_settings(&self) -> Result<Option<Space>> {
         let space = self.store.handle_of(SpaceName::settings());
         // Unlike `len`, this keeps a short-lived process on the fast open path.
-        match space.get("any") {
+        match space.find("any") {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             result => result.map(|_| Some(space)),
         }
@@ -316,9 +316,13 @@ impl Cluster<'_> {
     /// `true` if the peer was known.
     ///
     /// A peer that still exists and is allowed to connect reappears automatically. A revocation
-    /// stays in effect, but an admission by id is cancelled on all nodes.
+    /// stays in effect, but an admission by id is cancelled on all nodes. The current losses can be
+    /// [accepted](crate::Maintenance::accept_loss) without the peer, **which then loses that data
+    /// too.**
     pub fn forget(&self, peer: &PeerId) -> Result<bool> {
-        self.store.network(&NetworkCall::forget(peer.to_string()))
+        let was_known = self.store.network(&NetworkCall::forget(peer.to_string()))?;
+        self.store.maintenance().note_forgotten(peer.to_string())?;
+        Ok(was_known)
     }
 
     /// Returns the admission policy, which decides whether peers need to be admitted to connect.

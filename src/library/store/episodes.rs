@@ -52,7 +52,7 @@ impl EpisodeSource for StoredEpisodes {
         let space = self.space()?;
         let mut stored = Vec::new();
         for id in patterns {
-            stored.extend(space.get(id)?);
+            stored.extend(space.find(id)?);
         }
         if space.awaits_removals()? {
             return Ok(BTreeSet::new());

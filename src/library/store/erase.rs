@@ -158,7 +158,7 @@ impl Space {
         self.record_erased_episodes(&ids)?;
 
         // The time also covers the episodes that no pattern and no tombstone has recorded.
-        let header = ErasedHeader::read(tombstones.get(ErasedHeader::ID)?.as_ref());
+        let header = ErasedHeader::read(tombstones.find(ErasedHeader::ID)?.as_ref());
         let now = milliseconds(environment::now());
         let cluster = Keyring::of(self.store.access().folder().as_deref()).cluster_id();
         let origin = mark.map(|mark| mark.of_space_at(now, cluster));
@@ -325,7 +325,7 @@ impl Space {
         let mut with_erased_embedding = Vec::new();
         for id in ids {
             let mut has_embedding = false;
-            match self.get(id) {
+            match self.find(id) {
                 Ok(Some(pattern)) => {
                     has_embedding = pattern.embedding.is_some();
                     episodes.extend(pattern.episodes);
@@ -453,8 +453,10 @@ impl Space {
 
     fn has_any(&self, ids: &BTreeSet<PatternId>) -> Result<bool> {
         for id in ids {
-            if self.get(id)?.is_some() {
-                return Ok(true);
+            match self.find(id) {
+                Ok(None) => {}
+                Err(error) if error.kind() != ErrorKind::Damaged => return Err(error),
+                _ => return Ok(true),
             }
         }
         Ok(false)

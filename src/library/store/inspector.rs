@@ -66,7 +66,7 @@ impl Inspector<'_> {
     pub fn has_records(&self, pattern: impl AsRef<str>) -> Result<bool> {
         let tombstones = self.space.replication().tombstones()?;
         for space in [self.space].into_iter().chain(&tombstones) {
-            if space.get(&pattern)?.is_some() {
+            if space.find(&pattern)?.is_some() {
                 return Ok(true);
             }
         }
@@ -145,7 +145,7 @@ impl Inspector<'_> {
         }
 
         let mut matrix = EmbeddingMatrix::default();
-        for pattern in self.space {
+        for pattern in self.space.readable() {
             let Pattern { id, embedding, .. } = pattern?;
             match embedding {
                 Some(embedding) if embedding.len() == dimensions => {

@@ -179,14 +179,12 @@ impl Maintenance<'_> {
     /// episodes of a pattern that has lost its text. If an engine's pattern has lost its embedding,
     /// removals and retractions find it by its episodes instead, even those of another topic.
     ///
-    /// Sync with every peer and folder first, and load any backup. Afterwards the lost data counts
-    /// as removed, and **a peer that still has it can lose it too.** A pattern that such a peer has
-    /// removed can also come back there.
+    /// Afterwards the lost data counts as removed on all nodes. The call therefore fails with
+    /// [`Unreachable`](crate::ErrorKind::Unreachable), and names the peers, until each known peer
+    /// has sent what it has or was [forgotten](crate::Cluster::forget). It does not check shared
+    /// folders and backups, so exchange with those and load them first.
     pub fn accept_loss(&self, space: impl AsRef<str>) -> Result<()> {
-        let space = SpaceName::new(space.as_ref())?;
-        self.store.call(&Call::accept_loss(space))?;
-        self.forget_heard();
-        Ok(())
+        self.accept_losses(&[SpaceName::new(space.as_ref())?])
     }
 
     /// Returns, for each replica id, the number of patterns that have a confidence or a strength

@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::iter::FusedIterator;
+use std::mem::take;
 use std::panic::resume_unwind;
 use std::thread::{self, JoinHandle};
 
@@ -22,6 +23,8 @@ pub struct Patterns {
     page: std::vec::IntoIter<Pattern>,
     /// The thread that is prefetching the next page.
     next: Option<JoinHandle<Result<Page<Pattern>>>>,
+    /// Whether the iterator has yet to check that it has left out nothing.
+    must_check: bool,
 }
 
 impl fmt::Debug for Patterns {
@@ -36,15 +39,30 @@ impl Space {
     /// Iterates over all patterns, in an order that is the same on every replica.
     ///
     /// Patterns are read in pages, so the iterator may miss concurrent changes, and yields an error
-    /// if a page cannot be read. Damaged patterns are skipped; see
-    /// [`Maintenance::verify`](crate::Maintenance::verify).
+    /// if a page cannot be read. If patterns are lost, the last item is an error of the kind
+    /// [`Damaged`](crate::ErrorKind::Damaged), after all patterns that can be read.
     pub fn iter(&self) -> Patterns {
+        let mut patterns = self.readable();
+        patterns.must_check = true;
+        patterns
+    }
+
+    /// Like [`Space::iter`], but skips the lost patterns without an error.
+    #[doc(hidden)]
+    pub fn readable(&self) -> Patterns {
         Patterns {
+            must_check: false,
             space: self.clone(),
             first: Some(Key::default()),
             page: Vec::new().into_iter(),
             next: None,
         }
+    }
+
+    /// Fails if patterns of the space are lost, so that a listing has left them out.
+    #[doc(hidden)]
+    pub fn check_complete(&self) -> Result<()> {
+        self.call(Call::check_complete)
     }
 
     pub(super) fn page(&self, from: Key) -> Result<Page<Pattern>> {
@@ -58,13 +76,16 @@ pub(super) struct Partition {
     next: Option<Key>,
     /// The start of the next partition.
     end: Option<Key>,
+    /// Whether this is the last partition, and has yet to check that nothing is lost.
+    must_check: bool,
     page: std::vec::IntoIter<Pattern>,
 }
 
 impl Partition {
     /// Splits a space into `count` partitions of about the same size.
     pub fn split(space: &Space, count: usize) -> Vec<Self> {
-        let partition = |(start, end)| Self {
+        let partition = |(start, end): (Key, Option<Key>)| Self {
+            must_check: end.is_none(),
             space: space.clone(),
             next: Some(start),
             end,
@@ -79,7 +100,12 @@ impl Iterator for Partition {
 
     fn next(&mut self) -> Option<Self::Item> {
         while self.page.len() == 0 {
-            let (mut page, next) = match self.space.page(self.next.take()?) {
+            let Some(from) = self.next.take() else {
+                return take(&mut self.must_check)
+                    .then(|| self.space.check_complete().err())?
+                    .map(Err);
+            };
+            let (mut page, next) = match self.space.page(from) {
                 Ok(read) => read,
                 Err(error) => return Some(Err(error)),
             };
@@ -113,11 +139,18 @@ impl Iterator for Patterns {
         while self.page.len() == 0 {
             let read = match self.next.take() {
                 Some(thread) => thread.join().unwrap_or_else(|panic| resume_unwind(panic)),
-                None => self.space.page(self.first.take()?),
+                None if let Some(first) = self.first.take() => self.space.page(first),
+                None if take(&mut self.must_check) => {
+                    return self.space.check_complete().err().map(Err);
+                }
+                None => return None,
             };
             let (page, next) = match read {
                 Ok(read) => read,
-                Err(error) => return Some(Err(error)),
+                Err(error) => {
+                    self.must_check = false;
+                    return Some(Err(error));
+                }
             };
 
             let space = self.space.clone();

@@ -307,7 +307,7 @@ impl QueryBuilder<'_> {
             if patterns.len() == self.limit {
                 break;
             }
-            match self.space.get(&id) {
+            match self.space.find(&id) {
                 Ok(pattern) => {
                     patterns.extend(pattern.filter(|pattern| selection.includes(pattern)));
                 }
@@ -321,7 +321,7 @@ impl QueryBuilder<'_> {
     /// Like [`Self::list`], but scans the whole space, because iteration is not in id order.
     fn scan(&self, selection: &PatternSelection) -> Result<Vec<Pattern>> {
         let mut patterns = BTreeMap::new();
-        for pattern in self.space {
+        for pattern in self.space.readable() {
             let pattern = pattern?;
             if selection.includes(&pattern) {
                 patterns.insert(pattern.id.clone(), pattern);

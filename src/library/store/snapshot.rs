@@ -51,7 +51,7 @@ impl Space {
             (view.patterns.clone(), view.sentinels.clone())
         })?;
         for id in sentinels {
-            match self.get(&id) {
+            match self.find(&id) {
                 Err(error) if error.kind() == ErrorKind::Damaged => {}
                 sentinel => {
                     Arc::make_mut(&mut patterns).extend(sentinel?.map(|each| (id, Arc::new(each))));
@@ -206,7 +206,7 @@ impl View {
 
             let current = match edited {
                 Some(pattern) => Ok(Some(pattern)),
-                None if self.needs_episodes(&id) => space.get(&id),
+                None if self.needs_episodes(&id) => space.find(&id),
                 None => space.call(|name| Call::get_sampled(name, id.clone())),
             };
             match current {
@@ -264,7 +264,7 @@ impl View {
     /// Replaces sampled patterns with whole ones, which may be newer than the cursor.
     pub(super) fn read_whole(&mut self, space: &Space, ids: &BTreeSet<PatternId>) -> Result<()> {
         for id in ids {
-            let pattern = match space.get(id) {
+            let pattern = match space.find(id) {
                 Err(error) if error.kind() == ErrorKind::Damaged => None,
                 pattern => pattern?,
             };
@@ -301,7 +301,7 @@ impl View {
         let salt = Salt::of(&space.name);
         let mut sentinels = Vec::new();
         for id in changed.into_iter().filter(|id| !salt.has_sentinel(id)) {
-            match space.get(&id) {
+            match space.find(&id) {
                 Err(error) if error.kind() == ErrorKind::Damaged => {}
                 pattern => sentinels.push((id, pattern?.as_ref().map(Sentinel::read))),
             }

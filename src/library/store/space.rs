@@ -253,7 +253,7 @@ impl Space {
 
     /// Returns the continuations of these patterns, including removed ones.
     pub(super) fn continuations(&self, ids: Vec<PatternId>) -> Result<Vec<PatternId>> {
-        match self.tombstone_space().get(BY_MEANING) {
+        match self.tombstone_space().find(BY_MEANING) {
             Ok(None) => Ok(Vec::new()),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
             _ => self.call(|space| Call::continuations(space, ids)),
@@ -270,7 +270,7 @@ impl Space {
 
     /// Reads a tombstone or a sentinel, without leaving the fast open path.
     pub(crate) fn tombstone(&self, id: &str) -> Result<Option<Pattern>> {
-        match self.tombstone_space().get(id) {
+        match self.tombstone_space().find(id) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             tombstone => tombstone,
         }
@@ -357,8 +357,25 @@ impl Space {
 
     /// Reads a pattern, or returns `None` if it does not exist.
     ///
-    /// Does not wait for pending writes: a queued write becomes visible once it is durable.
+    /// Does not wait for pending writes: a queued write becomes visible once it is durable. Fails
+    /// with [`ErrorKind::Damaged`] if the pattern is lost, or is absent and may have been lost.
     pub fn get(&self, pattern: impl AsRef<str>) -> Result<Option<Pattern>> {
+        let id = pattern.as_ref();
+        let found = self.find(id)?;
+        if found.is_none() && self.call(Call::may_lack_patterns)? {
+            let message = format!(
+                "pattern \"{id}\" is absent, but may have been lost, because the log is damaged: \
+                 run `consilience repair`"
+            );
+            return Err(Error::new(ErrorKind::Damaged, message));
+        }
+        Ok(found)
+    }
+
+    /// Like [`Space::get`], but trusts an absence. For the reads that prepare a write, which has
+    /// to work during a repair.
+    #[doc(hidden)]
+    pub fn find(&self, pattern: impl AsRef<str>) -> Result<Option<Pattern>> {
         let id = PatternId::new(pattern.as_ref())?;
         self.call(|space| Call::get(space, id))
     }
@@ -375,7 +392,7 @@ impl Space {
             let id = id.clone();
             writer.inspect(&self.name, move |replica| replica.excerpt(&id, &sought))
         });
-        excerpt.unwrap_or_else(|| self.get(id))
+        excerpt.unwrap_or_else(|| self.find(id))
     }
 
     /// Returns the number of patterns.

@@ -54,7 +54,7 @@ impl Inspector<'_> {
         let id = PatternId::new(setting)?;
         self.space.trash().create()?;
         let tombstones = self.space.tombstone_space();
-        let changes = threshold.write(&id, tombstones.get(&id)?.as_ref(), random()?);
+        let changes = threshold.write(&id, tombstones.find(&id)?.as_ref(), random()?);
         tombstones.change_all(timestamped(changes)).map(drop)
     }
 

@@ -120,10 +120,6 @@ impl Space {
                     let message = "cannot merge a replica whose log is damaged";
                     return Err(Error::new(ErrorKind::Damaged, message));
                 }
-                Outcome::TooLarge => {
-                    let message = "a pattern is too large to load";
-                    return Err(Error::new(ErrorKind::Invalid, message));
-                }
                 // The store is catching up with a peer.
                 Outcome::Busy if Instant::now() < deadline => sleep(Duration::from_millis(50)),
                 Outcome::Busy => {

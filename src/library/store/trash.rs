@@ -147,8 +147,10 @@ impl Trash<'_> {
     /// removed the pattern.
     fn check_capacity(&self, ids: &BTreeSet<PatternId>) -> Result<()> {
         for id in ids {
-            let Some(Pattern { mut episodes, .. }) = self.space.get(id)? else {
-                continue;
+            let mut episodes = match self.space.find(id) {
+                Ok(Some(pattern)) => pattern.episodes,
+                Err(error) if error.kind() != ErrorKind::Damaged => return Err(error),
+                _ => continue,
             };
             if let Some(earlier) = self.space.tombstone(id.as_str())? {
                 episodes.extend(earlier.episodes);
@@ -214,7 +216,7 @@ impl Trash<'_> {
             return Ok(None);
         };
 
-        let stored = match self.space.get(&tombstone.id) {
+        let stored = match self.space.find(&tombstone.id) {
             Err(error) if error.kind() == ErrorKind::Damaged => None,
             stored => stored?,
         };
@@ -267,10 +269,8 @@ impl Trash<'_> {
     /// tracked after the first call to [`Trash::put`], [`Space::feed`] or
     /// [`Inspector::set_belief_threshold`](crate::Inspector::set_belief_threshold).
     pub fn was_removed(&self, pattern: impl AsRef<str>) -> Result<bool> {
-        Ok(
-            self.active_tombstone(pattern.as_ref())?.is_some()
-                && self.space.get(pattern)?.is_none(),
-        )
+        Ok(self.active_tombstone(pattern.as_ref())?.is_some()
+            && self.space.find(pattern)?.is_none())
     }
 
     /// Returns the id of a removed pattern, and those of the removed patterns that formed a belief
@@ -437,7 +437,7 @@ impl Trash<'_> {
     /// Builds the observation that restores the pattern of a tombstone.
     fn restoration(&self, record: &Tombstone, tombstone: &Pattern) -> Result<Observation> {
         let id = &tombstone.id;
-        let stored = self.space.get(id)?;
+        let stored = self.space.find(id)?;
         let mut episodes = &record.removed | &record.reported;
         episodes.retain(|episode| record.is_restorable(episode));
         drop_excess_episodes(&mut episodes, stored.as_ref());
@@ -489,7 +489,7 @@ impl Trash<'_> {
     fn with_conflict(&self, restored: Observation, other_texts: &[Text]) -> Result<State> {
         let mut restored = restored.validate()?;
         let id = restored.pattern.clone();
-        if let Some(hidden) = self.space.get(&id)?
+        if let Some(hidden) = self.space.find(&id)?
             && !hidden.sources.has_manual_writes
         {
             // The description that engines have written would keep the kept one out.

@@ -171,7 +171,7 @@ impl Watch {
             let timed_out = patterns.is_empty() && timeout.is_zero();
             let mut changes = VecDeque::new();
             for id in patterns {
-                changes.push_back(match self.space.get(&id) {
+                changes.push_back(match self.space.find(&id) {
                     // Skip a lost pattern. It is reported as updated once a peer restores it.
                     Err(error) if error.kind() == ErrorKind::Damaged => continue,
                     pattern => pattern?.map_or(Change::Removed(id), Change::Updated),

@@ -166,7 +166,8 @@ pub enum Marker<'a> {
     OfHistory,
     /// The erasure of a mark is that of the whole space.
     OfSpace,
-    /// The [cluster](crate::keys::Keyring::cluster_id) in which a whole space was erased, in a mark.
+    /// The [cluster](crate::keys::Keyring::cluster_id) in which a whole space was erased, in a
+    /// mark.
     Cluster(u64),
     /// The erasure of a mark has removed its patterns.
     Complete,

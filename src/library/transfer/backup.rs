@@ -100,7 +100,7 @@ impl<'a> BackupWriter<'a> {
 
         // No dump of a space can notice that the log has lost all of them.
         if groups.is_empty()
-            && let Some(damage) = store.maintenance().known_damage()?.pop()
+            && let Some(damage) = store.maintenance().known_damage()?.first()
         {
             let message = format!("{damage}: keep the earlier backups, and repair the store first");
             return Err(Error::new(ErrorKind::Damaged, message));

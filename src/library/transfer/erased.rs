@@ -108,7 +108,7 @@ impl ErasedSince {
             let mut texts = dumped.texts();
             texts.any(|text| !current.texts().any(|kept| kept == text))
         };
-        let Some(stored) = readable(self.space.get(&dumped.id))? else {
+        let Some(stored) = readable(self.space.find(&dumped.id))? else {
             return Ok(match readable(self.space.tombstone(dumped.id.as_str()))? {
                 Some(kept) if keeps_text(&kept) => is_replaced(&kept),
                 Some(tombstone) => self.may_be_corrected(dumped, entries, &tombstone),
@@ -160,7 +160,7 @@ pub fn has_trace(space: &Space, id: &PatternId) -> Result<bool> {
         Err(error) if error.kind() == ErrorKind::Damaged => Ok(true),
         read => Ok::<_, Error>(readable(read)?.is_some()),
     };
-    Ok(exists(space.get(id))? || exists(space.tombstone(id.as_str()))?)
+    Ok(exists(space.find(id))? || exists(space.tombstone(id.as_str()))?)
 }
 
 /// Treats what is missing, dropped or damaged as empty, because a backup must also repair a store.

@@ -15,7 +15,7 @@ use consilience_crdt::model::{
 };
 use consilience_crdt::replica::{Memory, Position, Replica, Stored};
 use crdts::CmRDT;
-use serde_json::{Map, Value};
+use serde::de::IgnoredAny;
 
 use super::lines::{
     EVENTS_MAX, EventHasher, FORMATS, HashesLine, Header, PatternLine, Trailer, parse_hex_id,
@@ -40,6 +40,7 @@ pub fn read_all(
         let mut last_line = 0;
         while let Some(header) = next_line(&mut values)? {
             let mut dump = Dump::new(&header, &mut values, space)?;
+            values.is_in_dump = true;
             if !matches!(dumps.last(), Some(previous) if previous.is_continued_by(&dump)) {
                 complete_lines = last_line;
             }
@@ -112,7 +113,8 @@ impl Line {
             Ok(line) => return Ok(Self::Pattern(line)),
             Err(error) => error,
         };
-        let Ok(fields) = serde_json::from_slice::<Map<String, Value>>(text) else {
+        let Ok(fields) = serde_json::from_slice::<BTreeMap<String, Option<IgnoredAny>>>(text)
+        else {
             return Err(error);
         };
         if fields.contains_key("pattern") {
@@ -122,9 +124,7 @@ impl Line {
         } else if fields.contains_key("versions") {
             values.parse(text).map(Self::Trailer)
         } else {
-            values
-                .unknown_fields
-                .extend(fields.into_iter().map(|(field, _)| field));
+            values.unknown_fields.extend(fields.into_keys());
             Ok(Self::Unknown)
         }
     }

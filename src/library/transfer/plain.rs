@@ -194,7 +194,7 @@ impl Store {
 
     fn existing_pattern(&self, space: &SpaceName, id: &str) -> Option<Pattern> {
         self.existing_space(space)
-            .and_then(|space| space.get(id))
+            .and_then(|space| space.find(id))
             .ok()?
     }
 

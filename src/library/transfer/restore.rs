@@ -206,7 +206,7 @@ impl<'a> Restorable<'a> {
 
         let read = || {
             Ok((
-                self.space.get(&pattern.id)?,
+                self.space.find(&pattern.id)?,
                 self.space.tombstone(pattern.id.as_str())?,
             ))
         };

@@ -53,7 +53,7 @@ impl Spool {
     pub fn add(&mut self, value: &impl Serialize) -> Position {
         let position = self.written + self.buffer.len() as u64;
         let bytes = encode(value);
-        let length = u32::try_from(bytes.len()).expect("input values are limited to 128 MiB");
+        let length = u32::try_from(bytes.len()).expect("input values are limited to 1 GiB");
         self.buffer.extend(length.to_le_bytes());
         self.buffer.extend(bytes);
         if self.buffer.len() > BUFFER_BYTES && !self.has_failed {

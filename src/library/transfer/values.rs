@@ -11,8 +11,13 @@ use serde::de::DeserializeOwned;
 
 use crate::writer::{Error, ErrorKind, Result};
 
-/// The maximum size of a value in bytes, over twice the limit of a catch-up.
+/// The maximum size of a value in bytes.
 const VALUE_MAX: usize = 128 * 1024 * 1024;
+/// The most items in the arrays and objects of a value. Parsing takes about 80 bytes for each.
+const ITEMS_MAX: usize = 1 << 20;
+/// The maximum size of a line after the header of a dump. A merged pattern can exceed the other
+/// limits, but its record in the log takes at most half of this.
+const DUMP_LINE_MAX: usize = 1024 * 1024 * 1024;
 /// Some programs start UTF-8 files with this mark.
 const BYTE_ORDER_MARK: [u8; 3] = [0xef, 0xbb, 0xbf];
 
@@ -27,6 +32,8 @@ pub struct Values<'a> {
     is_in_array: bool,
     /// Set once the input has ended where a value or the rest of one was expected.
     pub has_ended: bool,
+    /// Set after the header of a dump, whose lines are only limited by [`DUMP_LINE_MAX`].
+    pub is_in_dump: bool,
     /// The unknown fields of all values parsed so far.
     pub unknown_fields: BTreeSet<String>,
 }
@@ -64,6 +71,8 @@ struct Scanner {
     depth: usize,
     is_in_string: bool,
     is_escaped: bool,
+    /// The number of commas outside strings.
+    commas: usize,
 }
 
 impl Scanner {
@@ -88,7 +97,10 @@ impl Scanner {
                 return self.depth == 0;
             }
             b'\n' => return self.depth == 0,
-            b',' => return self.depth == 0 && is_in_array,
+            b',' => {
+                self.commas += 1;
+                return self.depth == 0 && is_in_array;
+            }
             _ => {}
         }
         false
@@ -103,6 +115,7 @@ impl<'a> Values<'a> {
             start: Location { line: 0, column: 0 },
             is_in_array: false,
             has_ended: false,
+            is_in_dump: false,
             unknown_fields: BTreeSet::new(),
         }
     }
@@ -177,8 +190,14 @@ impl<'a> Values<'a> {
             self.end = self.end.after(value);
             let used = from + value.len();
             self.input.consume(used);
-            if text.len() > VALUE_MAX {
+            if self.is_in_dump {
+                if text.len() > DUMP_LINE_MAX {
+                    return Err(self.error("a line of a dump can have at most 1 GiB"));
+                }
+            } else if text.len() > VALUE_MAX {
                 return Err(self.error("value is larger than 128 MiB"));
+            } else if scanner.commas > ITEMS_MAX {
+                return Err(self.error(format!("value has more than {ITEMS_MAX} items")));
             }
             if last.is_some() {
                 return Ok(Some(text));

@@ -6,16 +6,17 @@ mod index_check;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::Ordering;
 
 use consilience_crdt::model::codec::key;
-use consilience_crdt::model::{Digest, Key, PatternId, SpaceName};
-use consilience_crdt::replica::{DAMAGED_LOG, Excerpt};
+use consilience_crdt::model::{Key, PatternId, SpaceName};
+use consilience_crdt::replica::{DAMAGED_LOG, Excerpt, LossId};
 use serde::{Deserialize, Serialize};
 
-use super::error::Result;
+use super::error::{Error, ErrorKind, Result};
 use super::handle::Writer;
 use super::reads::estimated_size;
-use super::restrictions::unless_dropped;
+use super::restrictions::{is_shared, unknown_spaces, unless_dropped};
 use crate::erasure;
 use crate::spaces::list_spaces;
 use crate::storage::{Detail, Reader, lock};
@@ -23,6 +24,8 @@ use crate::tombstone::space_of;
 
 /// The bytes of the log that one job checks for damage.
 const VERIFY_STEP_BYTES: u64 = 1024 * 1024;
+/// The suspect patterns that one job reads again.
+const VERIFY_STEP_PATTERNS: usize = 1024;
 
 /// The damage found in a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,14 +51,13 @@ impl Damage {
 }
 
 /// What one space has lost.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Loss {
     /// See [`Replica::loss_id`](consilience_crdt::replica::Replica::loss_id).
-    pub id: Option<Digest>,
-    /// See [`Writer::has_damaged_log`].
-    pub has_damaged_log: bool,
-    /// Whether the space has any events. Otherwise accepting the loss affects no other node.
-    pub has_events: bool,
+    pub id: LossId,
+    /// Whether another node may have some of it. Otherwise accepting the loss affects only this
+    /// one.
+    pub concerns_others: bool,
 }
 
 impl Writer {
@@ -83,7 +85,11 @@ impl Writer {
         };
         for name in damaged {
             let content = internal_content(&name, owners.get(&name));
-            found.push(format!("the internal space {name} may have lost {content}"));
+            let mut problem = format!("the internal space {name} may have lost {content}");
+            if owners.contains_key(&name) || name == unknown_spaces() {
+                problem += ", whose beliefs are withheld until `consilience repair` succeeds";
+            }
+            found.push(problem);
         }
         Ok(found)
     }
@@ -109,21 +115,66 @@ impl Writer {
         matches!(self.space(space), Some(view) if view.lost.contains(&DAMAGED_LOG))
     }
 
-    /// Describes the loss of each space that has one. Waits for the writer thread only if any has.
+    /// Describes the loss of each space that has one. Waits for the replicas to open only if any
+    /// has.
     pub fn losses(&self) -> Result<BTreeMap<SpaceName, Loss>> {
         let names = self.spaces_with_losses();
         if names.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let losses = self.inspect_each(names, |name, replica| {
+        self.commits()?;
+        let describe = |name: SpaceName| {
+            let view = self.space(&name)?;
             let loss = Loss {
-                id: replica.loss_id(),
-                has_damaged_log: replica.has_damaged_log(),
-                has_events: !replica.versions().is_empty(),
+                id: view.loss_id?,
+                concerns_others: is_shared(&name) && (!view.is_unused || name == unknown_spaces()),
             };
-            Ok((!replica.lost().is_empty()).then(|| (name.clone(), loss)))
-        })?;
-        Ok(losses.into_iter().flatten().collect())
+            Some((name, loss))
+        };
+        Ok(names.into_iter().filter_map(describe).collect())
+    }
+
+    /// Whether the log has lost writes of spaces that are not known.
+    pub fn has_lost_unknown_spaces(&self) -> bool {
+        self.shared.has_unflagged_gap.load(Ordering::Acquire)
+            || self.has_damaged_log(&unknown_spaces())
+    }
+
+    /// Whether a space may have had patterns of which it does not even know the ids.
+    pub fn may_lack_patterns(&self, space: &SpaceName) -> bool {
+        self.has_damaged_log(space) || self.has_lost_unknown_spaces()
+    }
+
+    /// Whether damage may have taken removals or deletions of a space.
+    pub fn may_lack_removals(&self, space: &SpaceName) -> bool {
+        let has_losses = || !lock(&self.shared.spaces_with_losses).is_empty();
+        self.has_lost_unknown_spaces()
+            || has_losses()
+                && matches!(self.space(&space_of(space)), Some(view) if !view.lost.is_empty())
+    }
+
+    /// Fails if a listing of the space has left out patterns, or may have.
+    pub fn check_complete(&self, space: &SpaceName) -> Result<()> {
+        let problem = match self.existing(space)?.lost.len() {
+            _ if self.may_lack_patterns(space) => {
+                "the log is damaged, so patterns may be missing".into()
+            }
+            0 => return Ok(()),
+            lost => format!("damaged patterns skipped: {lost}"),
+        };
+        let message = format!("space \"{space}\": {problem}. Run `consilience repair`");
+        Err(Error::new(ErrorKind::Damaged, message))
+    }
+
+    /// Has the writer thread read these patterns again, and mark the unreadable ones as lost.
+    pub(super) fn report_damage(&self, space: &SpaceName, keys: Vec<Key>) -> Result<()> {
+        let space = space.clone();
+        self.inspect_store(move |writer| writer.check_contents(&space, &keys))
+    }
+
+    /// Writes back the log files that were deleted while this process had them open.
+    pub fn restore_deleted_files(&self) -> Result<()> {
+        self.inspect_store(|writer| Ok(writer.files.restore_deleted()?))
     }
 
     /// Fails if a pattern refers to contents that the log never had. Reads only the index.
@@ -156,21 +207,24 @@ impl Writer {
         Ok(total.max(gaps.len()))
     }
 
-    /// Finds damaged records, and patterns that cannot be read.
+    /// Finds damaged records, and marks exactly the patterns that cannot be read as lost.
     pub fn verify(&self) -> Result<Damage> {
-        let mut damage = Damage {
-            records: self.damaged_records()?,
+        let records = self.damaged_records()?;
+        for name in self.spaces() {
+            let check = || {
+                let unreadable = self.unreadable(&name)?;
+                let mut keys: Vec<_> = unreadable.iter().map(|id| key(name.as_str(), id)).collect();
+                keys.extend(self.existing(&name)?.lost.iter());
+                keys.chunks(VERIFY_STEP_PATTERNS)
+                    .try_for_each(|keys| self.report_damage(&name, keys.to_vec()))
+            };
+            unless_dropped(check())?;
+        }
+        Ok(Damage {
+            records,
             lost: self.lost()?,
             ..Damage::default()
-        };
-
-        for name in self.spaces() {
-            let unreadable = unless_dropped(self.unreadable(&name))?.unwrap_or_default();
-            let lost = unreadable.into_iter().map(|id| (name.clone(), Some(id)));
-            damage.lost.extend(lost);
-        }
-
-        Ok(damage)
+        })
     }
 
     /// The patterns with an embedding or text that is damaged, or missing from the log.
@@ -227,7 +281,7 @@ impl Writer {
 
     fn lost(&self) -> Result<Vec<(SpaceName, Option<PatternId>)>> {
         let mut lost_patterns = Vec::new();
-        for name in self.spaces() {
+        for name in self.spaces_with_losses() {
             let lost = self.inspect(&name, |replica| Ok(replica.lost().clone()));
             let lost = unless_dropped(lost)?.unwrap_or_default();
             lost_patterns.extend(lost.into_values().map(|lost| (name.clone(), lost.pattern)));
@@ -249,7 +303,7 @@ impl Writer {
         }
 
         let mut damage = self.verify()?;
-        if index.log_is_incomplete || damage.records > 0 || damage.lost.len() > self.lost()?.len() {
+        if index.log_is_incomplete || damage.records > 0 {
             self.rewrite()?;
             damage.lost = self.lost()?;
         }
@@ -264,6 +318,8 @@ fn internal_content(name: &SpaceName, owner: Option<&SpaceName>) -> String {
         format!("the trash, the tombstones or the deleted episodes of space \"{owner}\"")
     } else if let Some(target) = name.feed_target() {
         format!("the record of what an engine has reported to space \"{target}\"")
+    } else if *name == unknown_spaces() {
+        "the newest writes and removals of any space".into()
     } else if *name == SpaceName::settings() {
         "pins, names, or the settings of remotes and shared memories".into()
     } else if *name == erasure::space() {

@@ -8,6 +8,7 @@ mod contents;
 pub(super) mod dumps;
 pub(super) mod episodes;
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::mpsc::sync_channel;
@@ -228,17 +229,41 @@ impl Writer {
     ) -> Result<T> {
         let view = self.existing(space)?;
         let key = key(space.as_str(), id);
-        if view.lost.contains(&key) {
-            return Err(replica::Error::Lost(id.clone()).into());
+        let read = || read(&self.reader(), view.number, &key);
+        let check = move |replica: &mut SpaceReplica| Ok(replica.stored(&key).map(drop)?);
+        self.unless_lost(space, &view, id, || self.read(space, &view, read, check))
+    }
+
+    /// Runs `read` for a pattern, unless that lacks contents. Reports any damage that it meets.
+    fn unless_lost<T>(
+        &self,
+        space: &SpaceName,
+        view: &View,
+        id: &PatternId,
+        read: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        let key = key(space.as_str(), id);
+        let lost = || Err(replica::Error::Lost(id.clone()).into());
+        let is_lost = view.lost.contains(&key);
+        if is_lost {
+            // A pattern that still has the places of all contents may be readable again.
+            let head = self.reader().pattern(view.number, &key, Detail::Head);
+            if !matches!(head, Ok(Some(head)) if head.check_all_contents().is_ok()) {
+                return lost();
+            }
         }
 
-        let read = || read(&self.reader(), view.number, &key);
-        let id = id.clone();
-
-        // Only the index is rebuilt automatically. Damage in the log needs `repair`.
-        self.read(space, &view, read, move |replica| {
-            replica.get(&id).map(drop)
-        })
+        match read() {
+            Err(error) if error.kind() == ErrorKind::Damaged => {
+                let is_marked =
+                    || matches!(self.space(space), Some(now) if now.lost.contains(&key));
+                if is_lost || self.report_damage(space, vec![key]).is_ok() && is_marked() {
+                    return lost();
+                }
+                Err(error)
+            }
+            result => result,
+        }
     }
 
     /// Like [`Writer::get`], but returns `None` for a damaged pattern.
@@ -348,7 +373,7 @@ impl Writer {
     }
 
     /// Reads a page of patterns starting at `from`. A pattern with damaged contents yields an error
-    /// in its slot.
+    /// in its slot, and is marked as lost.
     pub(super) fn read_page<T>(
         &self,
         space: &SpaceName,
@@ -357,9 +382,10 @@ impl Writer {
         size_of: fn(&Excerpt) -> usize,
         read: impl Fn(&Reader, Excerpt) -> io::Result<T>,
     ) -> Result<Page<io::Result<T>>> {
-        let view = self.existing(space)?;
         let page_bytes = page_bytes();
-        let read_all = || {
+        let suspects = RefCell::new(Vec::new());
+        let read_all = |view: &View| {
+            suspects.take();
             let reader = self.reader();
             let mut rows = Vec::new();
             let mut size = 0;
@@ -375,22 +401,44 @@ impl Writer {
                     return Ok(true);
                 }
                 size += size_of(&excerpt);
-                rows.push(excerpt);
+                rows.push((key, excerpt));
                 Ok(true)
             })?;
 
             let mut page = Vec::new();
-            for excerpt in rows {
-                match read(&reader, excerpt) {
-                    Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
-                    result => page.push(result),
+            let mut missing_file = None;
+            for (key, excerpt) in rows {
+                let error = match read(&reader, excerpt) {
+                    Ok(value) => {
+                        page.push(Ok(value));
+                        continue;
+                    }
+                    Err(error) => error,
+                };
+                let is_lost = view.lost.contains(&key);
+                suspects.borrow_mut().extend((!is_lost).then_some(key));
+                match error.kind() {
+                    io::ErrorKind::InvalidData => page.push(Err(error)),
+                    io::ErrorKind::NotFound if is_lost => page.push(Err(missing_log())),
+                    // Compaction may have just moved the contents.
+                    io::ErrorKind::NotFound => missing_file = Some(error),
+                    _ => return Err(error),
                 }
             }
-
-            Ok((page, next_key))
+            missing_file.map_or(Ok((page, next_key)), Err)
+        };
+        let attempt = || {
+            let view = self.existing(space)?;
+            self.scan(space, &view, || read_all(&view))
         };
 
-        self.scan(space, &view, read_all)
+        let result = attempt();
+        let keys = suspects.take();
+        if keys.is_empty() || matches!(&result, Err(error) if error.kind() != ErrorKind::Damaged) {
+            return result;
+        }
+        self.report_damage(space, keys)?;
+        result.or_else(|_| attempt())
     }
 
     /// Like [`Writer::read`], for a read that may meet damage in any row of the space.
@@ -440,11 +488,15 @@ fn retry<T>(read: impl Fn() -> io::Result<T>) -> Result<T> {
         sleep(Duration::from_millis(1));
     }
 
-    let missing = "part of the log is missing: run `consilience repair`";
     Ok(read().map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => io::Error::new(io::ErrorKind::InvalidData, missing),
+        io::ErrorKind::NotFound => missing_log(),
         _ => error,
     })?)
+}
+
+fn missing_log() -> io::Error {
+    let message = "part of the log is missing: run `consilience repair`";
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 /// Splits all keys into `count` ranges, but at least 1 and at most 256. Each has its first key and

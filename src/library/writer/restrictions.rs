@@ -1,12 +1,14 @@
 //! Which spaces are fenced or dropped, along with their companions. `drops.rs` defines these terms.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use consilience_crdt::model::SpaceName;
 use consilience_crdt::replica::VersionRow;
 use serde::{Deserialize, Serialize};
 
 use super::error::{Error, ErrorKind, ErrorReason, Result};
+use crate::erasure;
 use crate::tombstone::space_of;
 
 /// The events of a space and of its tombstone space. Sent to peers.
@@ -92,6 +94,22 @@ pub fn unless_dropped<T>(result: Result<T>) -> Result<Option<T>> {
         Err(error) if error.reason() == Some(ErrorReason::SpaceDropped) => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// The hidden local space whose damage flag says that any space may have lost its newest writes, or
+/// may be missing. It has no patterns. The flag ends with a whole sync, or the load of a backup.
+pub fn unknown_spaces() -> SpaceName {
+    static NAME: LazyLock<SpaceName> =
+        LazyLock::new(|| space_of(&SpaceName::new(".feed/lost").expect("the name is short")));
+    NAME.clone()
+}
+
+/// Whether only other nodes can restore a space.
+pub fn is_shared(space: &SpaceName) -> bool {
+    !space.is_local()
+        || space.is_of_removed()
+        || space.is_membership_space() && *space != erasure::space()
+        || *space == unknown_spaces()
 }
 
 /// The space of `drops/awaited.rs`. The tombstone space of a local space is hidden.

@@ -8,7 +8,7 @@ use std::sync::{Arc, Condvar, Mutex, RwLock, Weak};
 
 pub use self::watchers::Watchers;
 use consilience_crdt::model::{Actor, Digest, Event, Key, ReplicaId, SpaceName, Versions};
-use consilience_crdt::replica::Position;
+use consilience_crdt::replica::{LossId, Position};
 
 use super::changes::journal::Journal;
 use super::error::Result;
@@ -64,6 +64,9 @@ pub struct View {
     pub is_unchecked: bool,
     /// The patterns that cannot be read.
     pub lost: Arc<BTreeSet<Key>>,
+    /// See [`Replica::loss_id`](consilience_crdt::replica::Replica::loss_id). Unknown on the fast
+    /// open path.
+    pub loss_id: Option<LossId>,
     /// Whether the index has steps of a merge that `end` does not cover.
     pub is_merging: bool,
     /// The position up to which watchers may read the log.
@@ -98,6 +101,8 @@ pub struct Shared {
     pub journal: Mutex<Journal>,
     /// The spaces whose views have lost patterns.
     pub spaces_with_losses: Mutex<BTreeSet<SpaceName>>,
+    /// Whether the flag of [`unknown_spaces`](super::unknown_spaces) has yet to be written.
+    pub has_unflagged_gap: AtomicBool,
     /// By tombstone space, the sentinels that a reader has decoded, and up to which position.
     pub erased: Mutex<BTreeMap<SpaceName, (Position, Weak<Erased>)>>,
     /// The last confirmed reading of the clock, or 0: see `clock.rs`.

@@ -9,6 +9,7 @@ pub(super) mod index_source;
 pub(super) mod job;
 pub(super) mod latencies;
 mod main_loop;
+mod mending;
 mod repairs;
 mod rollback;
 mod scrub;
@@ -16,6 +17,7 @@ mod start;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 use std::time::Instant;
 
@@ -28,7 +30,7 @@ use self::index_source::{IndexSource, fall_back_to_memory};
 use super::compaction::state::Compaction;
 use super::deletions::state::Deletions;
 use super::error::{Error, ErrorKind, Result, closed};
-use super::restrictions::awaited_space;
+use super::restrictions::{awaited_space, unknown_spaces};
 use super::shared::{AppliedEvents, Commit, Shared, View};
 use crate::platform::{boot_id, environment};
 use crate::storage::{Checkpoint, Disk, Files, Index, SledIndex, SpaceReplica, SpaceStorage, lock};
@@ -316,6 +318,7 @@ impl WriterThread {
 
     pub fn open_replicas(&mut self) -> Result<()> {
         self.replay_log()?;
+        self.flag_gap()?;
         if let Err(error) = self.retract_from_unchecked() {
             if lock(&self.disk).must_rebuild() {
                 return Err(error);
@@ -477,12 +480,18 @@ impl WriterThread {
                 is_unchecked,
                 is_merging: replica.is_merging(),
                 lost,
+                loss_id: replica.loss_id(),
                 end,
                 written_until: written_until.unwrap_or(view.written_until),
                 unchanged_since,
                 valid_from,
                 applied,
             };
+            if replica.has_damaged_log() && name == unknown_spaces() {
+                self.shared
+                    .has_unflagged_gap
+                    .store(false, Ordering::Release);
+            }
             if has_changed || is_different || pending.contains(&name) {
                 self.shared.note_change(&name, Some(view));
             }
@@ -554,7 +563,7 @@ pub fn is_blank(tombstones: &SpaceReplica) -> bool {
 #[cfg(test)]
 mod tests {
     use std::sync::OnceLock;
-    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::atomic::AtomicBool;
 
     use consilience_crdt::model::{Change, EpisodeId, Key, PatternId, ReplicaId};
     use consilience_crdt::replica::Memory;

@@ -244,7 +244,7 @@ impl Writer {
         let mut pull = if response.is_some() {
             std::mem::take(client)
         } else {
-            Client::default().without_size_limit()
+            Client::default()
         };
 
         let next;
@@ -550,7 +550,7 @@ impl Changed<'_> {
         let replica = self.writer.replica(space).ok()?;
         match sought {
             Some(sought) => for_tombstone(replica, replica.excerpt(self.id, sought)).ok()?,
-            None => readable(replica, self.id),
+            None => remainder(replica, self.id),
         }
     }
 }
@@ -580,6 +580,12 @@ impl Source for Changed<'_> {
 /// Returns a pattern or tombstone, or `None` if it is missing or unreadable: see [`for_tombstone`].
 fn readable(space: &SpaceReplica, id: &PatternId) -> Option<Pattern> {
     for_tombstone(space, space.get(id)).ok().flatten()
+}
+
+/// Like [`readable`], but returns what is left of a damaged pattern, whose removal needs a
+/// tombstone too.
+fn remainder(space: &SpaceReplica, id: &PatternId) -> Option<Pattern> {
+    for_tombstone(space, space.get_remainder(id)).ok().flatten()
 }
 
 /// Passes on the result of a read or write that keeps a tombstone up to date.

@@ -178,7 +178,7 @@ impl PinChange {
             }
             Self::Set(fact) => *fact,
             Self::Inherit { id, text: accepted } => {
-                let Some(fact) = space.get(id)?.filter(|fact| text(fact) == accepted) else {
+                let Some(fact) = space.find(id)?.filter(|fact| text(fact) == accepted) else {
                     return Ok(Some(
                         "the fact was changed concurrently, and is not pinned".into(),
                     ));
@@ -194,7 +194,7 @@ impl PinChange {
 
         let id = pin_id(space, fact.id.as_str())?;
         let revision = revision(&fact);
-        let mut earlier = settings.get(&id)?.map_or_default(|pin| pin.episodes);
+        let mut earlier = settings.find(&id)?.map_or_default(|pin| pin.episodes);
         earlier.remove(revision.as_str());
         settings.cite_missing(&id, [revision])?;
         if !earlier.is_empty() {
@@ -268,7 +268,7 @@ fn retract(space: &Space, retractions: &[Retraction]) -> Result<()> {
         space.trash().create()?;
     }
     for retraction in retractions {
-        if let Some(fact) = space.get(&retraction.id)? {
+        if let Some(fact) = space.find(&retraction.id)? {
             let kept = checksums_to_keep(&fact, &retraction.episodes);
             if !kept.is_empty() {
                 space.cite_missing(&fact.id, kept)?;
@@ -281,7 +281,7 @@ fn retract(space: &Space, retractions: &[Retraction]) -> Result<()> {
     let mut sourceless = Vec::new();
     for retraction in retractions {
         if let Some(episode) = &retraction.restored
-            && let Some(pattern) = space.get(&retraction.id)?
+            && let Some(pattern) = space.find(&retraction.id)?
             && pattern.episodes.is_empty()
         {
             sourceless.push((retraction, episode));

@@ -195,7 +195,7 @@ impl Memory {
 
         // If both handles are for the same space, the deletion has removed the copies too.
         for (_, id) in successors {
-            if destination.space().get(id)?.is_none() {
+            if destination.space().find(id)?.is_none() {
                 self.bring_back(&report.deleted)?;
                 return Err("the destination no longer has the copy".to_owned().into());
             }

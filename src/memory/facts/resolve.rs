@@ -112,9 +112,11 @@ impl Resolver {
         let mut used = Vec::new();
         loop {
             let id = nth_observation_id(entity, text, used.len() as u64);
-            let is_used = self.space.get(&id)?.is_some()
-                || self.tombstone(&id)?.is_some()
-                || self.is_retired(&id)?;
+            let is_free = default_if(
+                ErrorKind::Damaged,
+                self.space.find(&id).map(|found| found.is_none()),
+            );
+            let is_used = !is_free? || self.tombstone(&id)?.is_some() || self.is_retired(&id)?;
             if !is_used {
                 return Ok((used, id));
             }
@@ -154,13 +156,13 @@ impl Resolver {
 
     /// Reads a live entity, fact or relation. As in a snapshot, a damaged pattern is left out.
     pub fn read(&self, id: &str) -> Result<Option<Pattern>> {
-        Ok(default_if(ErrorKind::Damaged, self.space.get(id))?.filter(is_memory))
+        Ok(default_if(ErrorKind::Damaged, self.space.find(id))?.filter(is_memory))
     }
 
     /// Reads the tombstone of a pattern. It has a label and a text while the trash keeps them.
     pub fn tombstone(&self, id: &str) -> Result<Option<Pattern>> {
         match &self.tombstones {
-            Some(tombstones) => Ok(tombstones.get(id)?),
+            Some(tombstones) => Ok(tombstones.find(id)?),
             None => Ok(None),
         }
     }

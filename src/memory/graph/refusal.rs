@@ -113,7 +113,7 @@ fn secret_in_update(
 ) -> Result<Option<&'static str>> {
     // Writes to a personal store skip the lookup, and work without access to its key file.
     let is_shared = space.inspect().is_shared().unwrap_or_default();
-    let stored = if is_shared { space.get(id)? } else { None };
+    let stored = if is_shared { space.find(id)? } else { None };
     let stored = stored.as_ref();
 
     let name = label.or_else(|| Some(stored?.label.as_ref()?.as_str()));

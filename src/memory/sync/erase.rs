@@ -76,7 +76,7 @@ impl Erased {
 
         let mut remaining = Vec::new();
         for id in &patterns {
-            if let Some(pattern) = space.get(id)? {
+            if let Some(pattern) = space.find(id)? {
                 remaining.push(pattern.id);
                 messages.push(format!(
                     "\"{id}\" still exists because of a concurrent write: review it and erase it again"

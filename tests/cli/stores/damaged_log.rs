@@ -51,6 +51,11 @@ fn both_sides_of_a_quarantine_name_the_repair_and_only_one_reports_damage() {
 
     let advice = fails(&laptop, 1, &["repair"]);
     assert!(advice.contains("not heard from the peer"), "{advice}");
+    let refusal = fails(&laptop, 1, &["repair", "--accept-loss"]);
+    assert!(
+        refusal.contains("the peer") && refusal.contains("forget"),
+        "{refusal}"
+    );
     let warning = messages(&laptop, &["cite", "later", "ep-1", "ep-2"]);
     assert!(warning.contains("repair"), "{warning}");
     let warning = messages(&laptop, &["retract", "later", "ep-2"]);
@@ -140,6 +145,55 @@ fn repair_names_a_remote_until_it_has_answered() {
     ok(&second, &exchange);
     run(&first, &["sync"]);
     assert!(!is_unheard() && has_pattern(&first, "default", "precious"));
+}
+
+#[test]
+fn an_unheard_remote_must_be_removed_and_an_unheard_folder_confirmed() {
+    for is_saved in [false, true] {
+        let (_folder, [store, remote]) = stores(["store", "remote"]);
+        fs::create_dir(&remote).unwrap();
+        let remote = remote.to_str().unwrap();
+        write(&store, "precious");
+        let verb: &[_] = if is_saved {
+            &["remote", "add"]
+        } else {
+            &["exchange"]
+        };
+        ok(&store, &[verb, &[remote, "--yes"]].concat());
+        write(&store, "unsent");
+        lose(&store, "precious");
+
+        let accept = ["repair", "--accept-loss", "--yes"];
+        assert!(!run(&store, &accept[..2]).status.success());
+        if is_saved {
+            assert!(fails(&store, 1, &accept).contains("remote remove"));
+            ok(&store, &["remote", "remove", remote]);
+        }
+        ok(&store, &accept);
+        ok(&store, &["verify"]);
+    }
+}
+
+#[test]
+fn the_commands_report_a_lost_pattern_and_still_change_it() {
+    let (_folder, [store]) = stores(["store"]);
+    let ids = ["cited", "removed", "erased"];
+    for id in ids.into_iter().chain(["intact"]) {
+        write(&store, id);
+    }
+    ok(&store, &["compact"]);
+    for id in ids {
+        damage(&store, &format!("text of {id}"));
+    }
+
+    let listed = run(&store, &["ls", "--match", "text"]);
+    assert!(!listed.status.success() && String::from_utf8_lossy(&listed.stdout).contains("intact"));
+    assert!(stderr(&store, &["get", "cited"]).contains("damaged"));
+    ok(&store, &["cite", "cited", "ep-1"]);
+    write(&store, "cited");
+    ok(&store, &["remove", "removed"]);
+    run(&store, &["erase", "erased", "--yes"]);
+    assert_eq!(ok(&store, &["--json", "ls"]).lines().count(), 2);
 }
 
 #[test]

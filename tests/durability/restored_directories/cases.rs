@@ -1,5 +1,6 @@
 //! Particular combinations of log files, and what becomes of each file.
 
+use consilience::writer::unknown_spaces;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -172,7 +173,7 @@ fn only_complete_writes_overlap() {
 }
 
 #[test]
-fn a_missing_tail_marks_no_space_and_prevents_dumps_until_it_is_repaired() {
+fn a_missing_tail_quarantines_no_space_and_prevents_dumps_until_it_is_repaired() {
     for is_compacted in [false, true] {
         let (_root, [path, copy]) = directories();
         let store = write(&path, 0..5);
@@ -193,7 +194,8 @@ fn a_missing_tail_marks_no_space_and_prevents_dumps_until_it_is_repaired() {
                 store.space("notes").unwrap().observe(note).unwrap();
             }
             let damage = store.maintenance().verify().unwrap();
-            assert_eq!((damage.records, damage.lost), (1, vec![]));
+            let lost = vec![(unknown_spaces(), None)];
+            assert_eq!((damage.records, damage.lost), (1, lost));
             let error = store.dump(&mut Vec::new()).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::Damaged);
 
@@ -205,7 +207,7 @@ fn a_missing_tail_marks_no_space_and_prevents_dumps_until_it_is_repaired() {
         }
 
         let store = Store::open(&copy).unwrap();
-        assert_eq!(store.maintenance().repair().unwrap().lost, []);
+        assert_eq!(store.maintenance().repair().unwrap().lost.len(), 1);
         store.dump(&mut Vec::new()).unwrap();
     }
 }

@@ -3,77 +3,100 @@
 use std::collections::BTreeSet;
 
 use consilience::exchange::last_exchange;
-use consilience::{Damage, Decision, Store};
+use consilience::{Damage, SpaceName, Store};
 use consilience_memory::remotes::{Link, Remotes};
-use consilience_memory::support::store::saved_peers;
 use itertools::Itertools;
 
 use crate::failure::{Result, ensure};
 use crate::options::Cli;
 use crate::stores::selected::command;
-use crate::ui::terminal::say;
+use crate::ui::terminal::{confirm, say};
 
-/// Marks the lost data as removed if the user accepts that, and fails otherwise.
-pub fn settle(store: &Store, damage: &Damage, accept_loss: bool, cli: &Cli) -> Result<()> {
-    let spaces: BTreeSet<_> = damage.lost.iter().map(|(space, _)| space).collect();
+/// The spaces with losses, by whether another node may have the lost data.
+#[derive(Default)]
+struct Standing {
+    /// The spaces that all peers and remotes have answered for.
+    acceptable: Vec<SpaceName>,
+    /// The peers and remotes that have yet to answer for the other spaces.
+    unheard: BTreeSet<String>,
+    /// Whether a folder that is no saved remote has yet to answer for an acceptable space.
+    has_unheard_folder: bool,
+}
 
-    let unheard = unheard_sources(store, cli)?;
-    if !unheard.is_empty() {
+/// Marks the lost data as removed if the user accepts that, and fails if any remains.
+pub fn settle(
+    store: &Store,
+    damage: &Damage,
+    accept_loss: bool,
+    yes: bool,
+    cli: &Cli,
+) -> Result<()> {
+    let spaces = damage.lost.iter().map(|(space, _)| space).collect();
+    let standing = Standing::read(store, spaces, cli)?;
+    if standing.has_unheard_folder {
         say!(
-            "warning: since the damage, this node has not heard from {}. Accepting the loss now can \
-             delete what only they hold, and bring back what they have removed",
-            unheard.iter().join(", ")
+            "warning: since the damage, this node has not heard from the folder of `exchange`. \
+             Accepting the loss can delete what only that holds"
         );
     }
 
+    if accept_loss && !standing.acceptable.is_empty() {
+        let question = "Accept the loss without that folder?";
+        let is_confirmed = !standing.has_unheard_folder || yes || confirm(question)?;
+        ensure(is_confirmed, "the loss was not accepted")?;
+        store.maintenance().accept_losses(&standing.acceptable)?;
+        let part = if standing.unheard.is_empty() {
+            ""
+        } else {
+            " of some spaces"
+        };
+        say!("marked the lost data{part} as removed. A pattern keeps whatever could still be read");
+    }
+
+    let refusal = format!(
+        "since the damage, this node has not heard from {}, so the loss cannot be accepted. Start \
+         them, make sure that they replicate the damaged spaces, and run `{}`. Give up those that \
+         are gone with `{}` or `{}`",
+        standing.unheard.iter().join(", "),
+        command("sync", cli),
+        command("forget PEER", cli),
+        command("remote remove LOCATION", cli),
+    );
+    ensure(standing.unheard.is_empty(), refusal)?;
     let hint = format!(
-        "restore the lost patterns from a peer or a backup. If neither has them, run `{}`, \
-         which can remove the lost data on all nodes",
+        "restore the lost patterns from a backup. If none has them, run `{}`, which removes the \
+         lost data for good",
         command("repair --accept-loss", cli)
     );
-    ensure(accept_loss, hint)?;
-    for space in spaces {
-        store.maintenance().accept_loss(space)?;
-    }
-    say!("marked the lost data as removed. A pattern keeps whatever could still be read");
-    Ok(())
+    ensure(accept_loss, hint)
 }
 
-/// Names the peers and remotes that may have some of what is lost. If the losses cannot be
-/// read, none of them counts as having answered.
-fn unheard_sources(store: &Store, cli: &Cli) -> Result<Vec<String>> {
-    let directory = cli.store()?;
-    let losses = store.maintenance().losses().ok();
-    let mut names = Vec::new();
+impl Standing {
+    fn read(store: &Store, spaces: BTreeSet<&SpaceName>, cli: &Cli) -> Result<Self> {
+        let directory = cli.store()?;
+        let losses = store.maintenance().losses()?;
+        let links = Remotes::of_store(store, directory, None).links()?;
+        let folders: Vec<_> = links.iter().map(Link::exchange_directory).collect();
+        let is_folder = |link: &Link| link.remote().location.folder().is_some();
+        let has_unsaved_folder = last_exchange(directory).is_some() && !links.iter().any(is_folder);
 
-    for peer in saved_peers(directory) {
-        let is_heard = matches!(&losses, Some(losses) if losses.has_heard_peer(&peer.id));
-        if !is_heard && peer.decision != Some(Decision::Revoked) {
-            let name = if peer.name.is_empty() {
-                peer.id
-            } else {
-                peer.name
-            };
-            names.push(format!("the peer {name}"));
-        }
-    }
+        let mut standing = Self::default();
+        for space in spaces {
+            let peers = losses.unheard_peers(space).into_iter();
+            let mut unheard: Vec<_> = peers.map(|peer| format!("the peer {peer}")).collect();
+            for (link, folder) in links.iter().zip(&folders) {
+                if !losses.has_heard_folder(space, Some(folder)) {
+                    unheard.push(format!("the remote {}", link.remote().location));
+                }
+            }
 
-    let has_heard = |folder| matches!(&losses, Some(losses) if losses.has_heard_folder(folder));
-    // A damaged list of remotes must not stop the repair, which reports that file too.
-    let links = Remotes::of_store(store, directory, None)
-        .links()
-        .unwrap_or_default();
-    let folders: Vec<_> = links.iter().map(Link::exchange_directory).collect();
-    for (link, folder) in links.iter().zip(&folders) {
-        if !has_heard(Some(folder)) {
-            names.push(format!("the remote {}", link.remote().location));
+            if unheard.is_empty() {
+                standing.acceptable.push(space.clone());
+                standing.has_unheard_folder |=
+                    has_unsaved_folder && !losses.has_heard_folder(space, None);
+            }
+            standing.unheard.extend(unheard);
         }
+        Ok(standing)
     }
-    let has_saved_folder = links
-        .iter()
-        .any(|link| link.remote().location.folder().is_some());
-    if last_exchange(directory).is_some() && !has_saved_folder && !has_heard(None) {
-        names.push("the folder of `exchange`".into());
-    }
-    Ok(names)
 }

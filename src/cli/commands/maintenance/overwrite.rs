@@ -175,7 +175,7 @@ impl Differences {
                 } in batch
                 {
                     // The pattern may have been removed or edited while the user was deciding.
-                    let Some(stored) = space.get(id)? else {
+                    let Some(stored) = space.find(id)? else {
                         continue;
                     };
                     let held = stored.values();

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 
-use consilience::{Metadata, Observation, Space, Store};
+use consilience::{ErrorKind, Metadata, Observation, Pattern, Space, Store};
+use consilience_memory::support::store::default_if;
 use consilience_memory::support::text::preview;
 use consilience_memory::{Content, Kind, Memory, secret_warning};
 
@@ -84,7 +85,7 @@ pub fn observe(options: Observe, cli: &Cli) -> Result<()> {
 
     if embedding.is_some() && label.is_none() {
         // The label of an embedding defaults to the one that the pattern has, or else its id.
-        let existing = space.get(&id)?.and_then(|existing| existing.label);
+        let existing = readable(&space, &id)?.and_then(|existing| existing.label);
         label = Some(existing.map_or(options.pattern, |label| label.to_string()));
     }
 
@@ -127,7 +128,7 @@ pub fn cite(pattern: &str, episodes: &[String], cli: &Cli) -> Result<()> {
     let id = ids::to_write(&space, pattern)?;
     let texts = episodes.iter().chain([&id]);
     refuse_secrets(&space, "the pattern", texts.map(|text| Content::Text(text)))?;
-    let is_new = space.get(&id)?.is_none();
+    let is_new = matches!(space.find(&id), Ok(None));
     space.cite(&id, episodes)?;
     if is_new {
         say!("created the pattern \"{id}\"");
@@ -151,9 +152,7 @@ pub fn retract(pattern: &str, episodes: &[String], confidence: bool, cli: &Cli) 
         format!("this node has not set a confidence for \"{id}\""),
     )?;
 
-    let remaining = space
-        .get(&id)?
-        .filter(|remaining| remaining.episodes.is_empty());
+    let remaining = readable(&space, &id)?.filter(|remaining| remaining.episodes.is_empty());
     if remaining.is_some_and(|remaining| remaining.confidence.is_some()) {
         let hint = "`retract --confidence` withdraws this node's confidence";
         say!("\"{id}\" has no episodes left but still has a confidence: {hint}");
@@ -264,11 +263,16 @@ fn remove_in(store: &Store, options: &Remove, cli: &Cli) -> Result<()> {
     )
 }
 
+/// Reads a pattern unless it is damaged, which must not keep it from being changed.
+fn readable(space: &Space, id: &str) -> Result<Option<Pattern>> {
+    Ok(default_if(ErrorKind::Damaged, space.find(id))?)
+}
+
 /// Whether any id belongs to an entity, fact or relation that exists, even if it is unreadable.
 fn includes_stored_fact(space: &Space, ids: &[String]) -> bool {
     ids.iter()
         .filter(|id| Kind::of_id(id).is_some())
-        .any(|id| !matches!(space.get(id), Ok(None)))
+        .any(|id| !matches!(space.find(id), Ok(None)))
 }
 
 /// Moves entities, facts and relations to the trash, and removes other patterns without undo.
@@ -306,7 +310,7 @@ pub fn show_wider_selection(space: &Space, named: &[String], selected: &[String]
 /// Returns the id of a pattern, with its label and the start of its text.
 pub fn describe(space: &Space, id: &str) -> Result<String> {
     let mut parts = vec![id.to_owned()];
-    if let Some(pattern) = space.get(id)? {
+    if let Some(pattern) = readable(space, id)? {
         parts.extend(pattern.label.map(|label| label.to_string()));
         parts.extend(pattern.text.map(|text| preview(text.as_ref())));
     }

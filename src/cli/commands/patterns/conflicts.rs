@@ -35,7 +35,7 @@ pub fn conflicts(cli: &Cli) -> Result<()> {
         let Conflict::Descriptions(id) = conflict else {
             continue;
         };
-        let stored = space.get(&id)?;
+        let stored = space.find(&id)?;
         let pattern = stored
             .as_ref()
             .filter(|pattern| !pattern.other_texts.is_empty());
@@ -143,7 +143,7 @@ fn report_overlaps(space: &Space) -> Result<()> {
 pub fn report_shared(store: &Store, cli: &Cli) -> Result<bool> {
     let reader = open_to_read(store, cli)?;
     let mut counts = reader.read(|source| {
-        let mut patterns = source.memory.space().iter();
+        let mut patterns = source.memory.space().readable();
         Ok(patterns.fold_ok(0, |count, pattern| count + usize::from(pattern.is_conflict))?)
     })?;
     counts.retain(|(_, count)| *count > 0);

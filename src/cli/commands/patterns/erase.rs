@@ -132,8 +132,6 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
                 unknown.push(id);
             }
             Err(failure) => {
-                // A damaged pattern has the same exit code as an unknown one.
-                space.get(id)?;
                 refuse_entity_name(&space, id, cli)?;
                 if let Some(confirmed) = by_words::select(&space, id, cli)? {
                     named.extend(confirmed);
@@ -210,7 +208,7 @@ fn has_meaning(space: &Space, ids: &[String]) -> Result<bool> {
     };
     let patterns = ids
         .iter()
-        .flat_map(|id| [space.get(id), tombstones.get(id)]);
+        .flat_map(|id| [space.find(id), tombstones.find(id)]);
     Ok(patterns
         .flatten()
         .flatten()

@@ -117,7 +117,7 @@ fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &C
             rows,
         )?;
     }
-    let current = default_if(ErrorKind::Damaged, space.get(&resolved))?;
+    let current = default_if(ErrorKind::Damaged, space.find(&resolved))?;
     if !cli.json && !cli.is_for_terminal() {
         print_earlier_texts(&changes, current.as_ref(), options, cli)?;
     }

@@ -1,7 +1,7 @@
 //! Resolves the pattern ids that users type: prefixes, Unicode normalization, whole beliefs, and
 //! suggestions for unknown ids.
 
-use consilience::Space;
+use consilience::{ErrorKind, Space};
 use consilience_memory::Kind;
 use itertools::Itertools;
 use strsim::levenshtein;
@@ -57,6 +57,8 @@ impl Exact {
     /// Resolves an id or a unique id prefix to an existing pattern. For read-only commands only.
     pub fn find(self, space: &Space, id: &str) -> Result<String> {
         find_or(space, id, |ids| {
+            // This fails if the pattern may have been lost.
+            space.get(id)?;
             let has_prefix = |candidate: &&String| candidate.starts_with(id) && !self.exact;
             match &ids.iter().filter(has_prefix).collect::<Vec<_>>()[..] {
                 [] => Err(not_found_message(space, id, ids).into()),
@@ -122,8 +124,10 @@ fn find_or(
     id: &str,
     otherwise: impl FnOnce(Vec<String>) -> Result<String>,
 ) -> Result<String> {
-    if space.get(id)?.is_some() {
-        return Ok(id.into());
+    match space.find(id) {
+        Ok(None) => {}
+        Err(error) if error.kind() != ErrorKind::Damaged => return Err(error.into()),
+        _ => return Ok(id.into()),
     }
     // Older ids can contain control characters, so also accept the escaped form that is printed.
     let is_same =

@@ -30,7 +30,7 @@ use crate::options::{Cli, Since};
 use crate::stores::source::{named_space, open_to_watch, space, space_to_read};
 use crate::stores::{selected, source};
 use crate::ui::indexing::with_progress;
-use crate::ui::output::{TERMINAL_CHARS, count_progress, printable, rounded, row};
+use crate::ui::output::{TERMINAL_CHARS, count_progress, printable, progress, rounded, row};
 use crate::ui::terminal::say;
 use crate::ui::{input, values};
 
@@ -153,10 +153,11 @@ impl List {
 }
 
 pub fn list(list: &List, cli: &Cli) -> Result<()> {
+    const FIELDS: &str = "pattern label episode_count=episodes confidence observed";
+
     // The scan applies the two options separately, but they have the same limits as in a search.
     list.filters.combined()?;
     let space = space_to_read(cli)?;
-    let root = space.replication().root()?;
     let mut rows = BTreeMap::new();
     let matching_ids = list
         .filters
@@ -166,32 +167,23 @@ pub fn list(list: &List, cli: &Cli) -> Result<()> {
         .map(|query| with_progress(&space, || query.ids()))
         .transpose()?;
 
-    for pattern in &space {
+    for pattern in space.readable() {
         let pattern = pattern?;
         let matches_metadata = matching_ids
             .as_ref()
             .is_none_or(|ids| ids.binary_search(&pattern.id).is_ok());
         if matches_metadata && list.includes(&pattern) {
-            let row = cli.row(&pattern, None);
+            // The rows have to be sorted. As values, they would take ten times the memory.
+            let row = cli.pack_row(FIELDS, cli.row(&pattern, None));
             rows.insert((Reverse(list.sort.rank(&pattern)), pattern.id), row);
         }
     }
 
     let count = rows.len();
-    cli.rows(
-        "pattern label episode_count=episodes confidence observed",
-        rows.into_values(),
-    )?;
-    if let Some(why) = list.why_empty() {
-        return ensure(count > 0, why);
-    }
-
-    let damaged = space.len()?.saturating_sub(count);
-    // The counts are comparable only if the space did not change during the scan.
-    let is_complete = damaged == 0 || space.replication().root()? != root;
-    let verify = selected::command("verify", cli);
-    let why = format!("damaged patterns skipped: {damaged}. Run `{verify}`");
-    ensure(is_complete, why)
+    cli.packed_rows(FIELDS, rows.into_values())?;
+    space.check_complete()?;
+    list.why_empty()
+        .map_or(Ok(()), |why| ensure(count > 0, why))
 }
 
 #[derive(clap::Args)]
@@ -434,6 +426,7 @@ pub fn citing(episode: &str, cli: &Cli) -> Result<()> {
 
 pub fn beliefs(similarity: Option<f64>, cli: &Cli) -> Result<()> {
     let space = space_to_read(cli)?;
+    let grouping = progress("grouping the patterns", None);
     let groups = match similarity {
         Some(similarity) => {
             let groups = space.inspect().groups(similarity)?.into_iter();
@@ -446,6 +439,7 @@ pub fn beliefs(similarity: Option<f64>, cli: &Cli) -> Result<()> {
         }
         None => current_groups(&space)?,
     };
+    drop(grouping);
 
     let rows = groups.iter().map(|belief| {
         // `also` has the members other than `pattern` in JSON, and other than the id in the table.
@@ -461,7 +455,8 @@ pub fn beliefs(similarity: Option<f64>, cli: &Cli) -> Result<()> {
         row["also"] = json!(others.collect::<Vec<_>>());
         row
     });
-    cli.rows("belief label episode_count=episodes confidence also", rows)
+    cli.rows("belief label episode_count=episodes confidence also", rows)?;
+    Ok(space.check_complete()?)
 }
 
 /// A row of `beliefs`.
@@ -504,7 +499,7 @@ pub fn watch(after: Option<Cursor>, since: Since, cli: &Cli) -> Result<()> {
     let start = after.map_or_else(|| space.cursor(), Ok)?;
     if since.is_set() {
         let earlier = space
-            .iter()
+            .readable()
             .filter_ok(|pattern| since.includes(pattern.last_observed()));
         let mut earlier: Vec<Pattern> = earlier.try_collect()?;
         earlier.sort_by_key(Pattern::last_observed);

@@ -44,7 +44,7 @@ pub fn report_ids(
         for id in ids {
             if source.is_shared()
                 || Kind::of_id(id).is_some()
-                    && (space.get(id)?.is_some() || space.trash().get(id)?.is_some())
+                    && (space.find(id)?.is_some() || space.trash().get(id)?.is_some())
             {
                 found.extend(find(space, id));
             }

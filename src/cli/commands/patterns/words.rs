@@ -60,7 +60,7 @@ fn correct_in(store: &Store, old: &str, new: &str, yes: bool, cli: &Cli) -> Resu
             yes || confirm_if_interactive("Replace this whole text?", Streams::Stdin)?;
         ensure(is_confirmed, "nothing was changed")?;
         // An assistant or a peer may have written while the question was waiting for an answer.
-        let current = memory.space().get(&fact.id)?;
+        let current = memory.space().find(&fact.id)?;
         let is_unchanged = current.is_some_and(|current| text(&current) == text(fact));
         ensure(
             is_unchanged,

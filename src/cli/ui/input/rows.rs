@@ -7,10 +7,39 @@ use super::cells::Column;
 
 /// The most rows of a table, as in Excel.
 const ROWS_MAX: usize = 1 << 20;
+/// The most cells of a row, as in Excel.
+const CELLS_MAX: usize = 1 << 14;
 pub const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 pub fn is_blank(cell: &[u8]) -> bool {
     String::from_utf8_lossy(cell).trim().is_empty()
+}
+
+/// Fails if a row has too many cells. Parsing it would take many times its size in memory.
+pub fn check_width(content: &[u8], delimiter: u8) -> Result<(), String> {
+    let mut row = 1;
+    let mut cells = 1;
+    // A quote opens a cell only at its start. Two in a row close it, and open it again.
+    let (mut is_quoted, mut may_open) = (false, true);
+    let content = content.strip_prefix(BYTE_ORDER_MARK).unwrap_or(content);
+    for (at, &byte) in content.iter().enumerate() {
+        match byte {
+            b'"' if is_quoted || may_open => is_quoted = !is_quoted,
+            _ if is_quoted => {}
+            b'\r' | b'\n' => {
+                row += usize::from(!content[..=at].ends_with(b"\r\n"));
+                (cells, may_open) = (1, true);
+            }
+            _ if byte == delimiter => (cells, may_open) = (cells + 1, true),
+            _ => may_open = false,
+        }
+        if cells > CELLS_MAX {
+            return Err(format!(
+                "row {row}: a row can have at most {CELLS_MAX} cells"
+            ));
+        }
+    }
+    Ok(())
 }
 
 pub struct Row<'a> {

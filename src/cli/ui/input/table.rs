@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::cells::{self, Column};
 use super::episodes::{self, Braces};
-use super::rows::{BYTE_ORDER_MARK, Row, Rows, is_blank};
+use super::rows::{BYTE_ORDER_MARK, Row, Rows, check_width, is_blank};
 use crate::failure::{Code, Failure, Result, require};
 use crate::ui::terminal::say;
 
@@ -45,6 +45,7 @@ pub fn into_json(mut input: Box<dyn BufRead>) -> Result<Box<dyn BufRead>> {
     input.take(BYTES_MAX).read_to_end(&mut content)?;
     let why = format!("a table can have at most {}: split it", bytes(BYTES_MAX));
     require(content.len() as u64 <= BYTES_MAX, Code::Invalid, why)?;
+    check_width(&content, delimiter).map_err(invalid)?;
     let lines = convert(&content, delimiter).map_err(invalid)?;
     Ok(Box::new(Cursor::new(lines)))
 }

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use super::bitmap;
-use super::message::{Abridgement, STATE_MAX};
+use super::message::Abridgement;
 use crate::model::codec::entries_digest;
 use crate::model::{Digest, Dot, Entries, Entry, Versions};
 use crate::replica::error::Result;
@@ -63,7 +63,7 @@ pub(super) fn abridge(
 }
 
 /// Returns the entries of an abridged state with the omitted episodes, or `None` if this replica
-/// has other episodes than the peer, or if they exceed the limit on the size of a state.
+/// has other episodes than the peer.
 ///
 /// The episodes come from a state that a catch-up has fetched earlier, which reflects the peer's
 /// retractions, or else from this replica's own entries.
@@ -87,10 +87,6 @@ pub(super) fn complete(
         }
     });
     let entries: Entries = entries.collect();
-    if entries.memory_size() > STATE_MAX {
-        return Ok(None);
-    }
-
     let is_whole = entries_digest(&entries) == abridgement.digest;
     Ok((is_whole || !Rule::VerifyAbridged.holds()).then_some(entries))
 }

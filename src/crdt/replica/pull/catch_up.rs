@@ -237,25 +237,14 @@ impl CatchUpClient {
         }
     }
 
-    /// Returns how the catch-up ends if the entries of some pattern cannot be fetched. With the
-    /// peer's version vector, this replica would claim to have removed them.
-    fn refusal(&self, peer: &Peer) -> Option<Outcome> {
-        if peer.oversized.is_some() {
-            Some(Outcome::TooLarge)
-        } else if self.has_withheld_entries {
-            Some(Outcome::PeerQuarantined)
-        } else {
-            None
-        }
-    }
-
     /// Chooses the next request. In order of priority: compare inner nodes, fetch differing leaves
     /// unless a full request of patterns waits to be refetched, fetch missing embeddings and texts,
     /// refetch patterns, and finally read the peer's version vector together with the patterns that
     /// changed there.
     fn next_request(&mut self, replica: &AnyReplica, peer: &mut Peer) -> Result<Next> {
-        if let Some(refusal) = self.refusal(peer) {
-            return Ok(Next::Done(refusal));
+        // With the peer's version vector, this replica would claim to have removed those entries.
+        if self.has_withheld_entries {
+            return Ok(Next::Done(Outcome::PeerQuarantined));
         }
         self.requested_at = replica.storage.log_end();
         self.abridged.clear();
@@ -554,8 +543,9 @@ impl CatchUpClient {
         peer: &mut Peer,
         has_lost_records: bool,
     ) -> Result<Next> {
-        if let Some(refusal) = self.refusal(peer) {
-            return Ok(Next::Done(refusal));
+        // With the peer's version vector, this replica would claim to have removed those entries.
+        if self.has_withheld_entries {
+            return Ok(Next::Done(Outcome::PeerQuarantined));
         }
 
         // Either replica can have gained the damage flag since the catch-up began.

@@ -19,7 +19,7 @@
 //! skip the check and send only the changed rows. A check would fail, and would send a server that
 //! is far behind most of the vector every time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::catch_up::CatchUpClient;
@@ -31,7 +31,7 @@ use crate::model::codec::content_digest;
 use crate::model::{Content, Digest, Key, PatternId};
 use crate::replica::apply::{Applied, Verified};
 use crate::replica::error::{Error, Result};
-use crate::replica::repair::RESTORE_MAX;
+use crate::replica::repair::{LossId, RESTORE_MAX};
 use crate::replica::state::{AnyReplica, DAMAGED_LOG};
 
 /// The most pulls that carry a root after it was resumed and suspended again. Roots are compared
@@ -67,6 +67,18 @@ pub struct Client {
     /// The [generation](crate::replica::Storage::generation) of the replica that this client pulls
     /// into.
     generation: Option<u32>,
+    /// What was lost when the last round of requests for it began. Later losses were not asked for.
+    asked: Option<LossId>,
+    answer: Option<Answer>,
+}
+
+/// Says that a peer has nothing more of what a replica has lost.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Answer {
+    /// The [`Replica::loss_id`](crate::replica::Replica::loss_id) of what remains lost.
+    pub loss: LossId,
+    /// Whether the peer's log is damaged too, so that it may have lost what it gave to others.
+    pub is_peer_damaged: bool,
 }
 
 impl fmt::Debug for Client {
@@ -86,11 +98,7 @@ enum Stage {
     /// Waits for embeddings and texts that some of the events need.
     Contents,
     /// Waits for states of lost patterns.
-    Restore {
-        has_all: bool,
-        /// Whether the peer's state of some pattern differs from the lost one.
-        has_diverged: bool,
-    },
+    Restore(Restore),
     /// Waits to learn whether the peer has the damage flag, before a catch-up.
     Probe {
         reason: Reason,
@@ -99,6 +107,19 @@ enum Stage {
     CatchUp(Box<CatchUpClient>),
     /// The pull was abandoned, and the rest of the peer's responses are discarded.
     Ignore,
+}
+
+/// A round of requests for all lost patterns.
+#[derive(Clone, Copy, Default)]
+struct Restore {
+    /// The first key of the next request, or `None` after the last one.
+    next: Option<Key>,
+    /// Whether the peer has all events of this replica.
+    has_all: bool,
+    /// Whether the peer's state of some pattern differs from the lost one.
+    has_diverged: bool,
+    /// Whether the peer is in quarantine, and its events were refused.
+    is_refused: bool,
 }
 
 /// Why a pull falls back to a catch-up.
@@ -113,17 +134,9 @@ enum Reason {
 }
 
 impl Client {
-    /// Accepts patterns of any size. Use this if the peer is a dump or another replica that this
-    /// machine already has in memory.
-    #[must_use]
-    pub fn without_size_limit(mut self) -> Self {
-        self.peer.is_unlimited = true;
-        self
-    }
-
-    /// The pattern for which the last pull has ended with [`Outcome::TooLarge`].
-    pub fn oversized_pattern(&self) -> Option<&PatternId> {
-        self.peer.oversized.as_ref()
+    /// Returns the peer's answer about this replica's losses, if the last pull has ended with one.
+    pub fn take_answer(&mut self) -> Option<Answer> {
+        self.answer.take()
     }
 
     /// Whether no pull is in progress, so that [`Client::pull`] can start one. A client that is
@@ -163,7 +176,7 @@ impl Client {
             return Ok(Next::Done(Outcome::Busy));
         }
         self.peer.partial = None;
-        self.peer.oversized = None;
+        self.answer = None;
         self.is_incomplete = false;
 
         // A busy replica can suspend its root again before a pull has carried it.
@@ -225,45 +238,27 @@ impl Client {
             (Stage::Check, response) => self.receive_checked(replica, response),
             (Stage::Pull, response) => self.receive_pulled(replica, response),
             (Stage::Contents, Response::Contents(received)) => self.retry(replica, received),
-            (
-                Stage::Restore {
-                    has_all,
-                    mut has_diverged,
-                },
-                Response::States(pieces),
-            ) => {
+            (Stage::Restore(mut restore), Response::States(pieces)) => {
                 for received in self.peer.states(&pieces) {
                     match received? {
                         Received::Whole(state) => {
                             // A catch-up would not get the contents that the peer has lost too.
                             let is_usable = state.check_all_contents().is_ok();
-                            has_diverged |= !replica.restore_lost(state)? && is_usable;
+                            restore.has_diverged |= !replica.restore_lost(state)? && is_usable;
                         }
                         Received::Abridged(..) => return Err(UNEXPECTED),
                     }
                 }
-                Ok(self.wait(Stage::Restore {
-                    has_all,
-                    has_diverged,
-                }))
+                Ok(self.wait(Stage::Restore(restore)))
             }
-            (
-                Stage::Restore {
-                    has_all,
-                    has_diverged,
-                },
-                Response::Missing { nothing, .. },
-            ) => Ok(self.wait(Stage::Restore {
-                has_all,
-                has_diverged: has_diverged || !nothing.is_empty(),
-            })),
-            (
-                Stage::Restore {
-                    has_all,
-                    has_diverged,
-                },
-                Response::Unmatched(_),
-            ) => self.end_restore(replica, has_all, has_diverged),
+            (Stage::Restore(mut restore), Response::Missing { nothing, .. }) => {
+                restore.has_diverged |= !nothing.is_empty();
+                Ok(self.wait(Stage::Restore(restore)))
+            }
+            (Stage::Restore(restore), Response::Unmatched(_)) => match restore.next {
+                Some(from) => Ok(self.request_lost_from(from, replica, restore)),
+                None => self.end_restore(replica, restore),
+            },
             (Stage::Probe { reason, .. }, Response::Missing { lost, .. }) => {
                 Ok(self.wait(Stage::Probe {
                     reason,
@@ -431,40 +426,62 @@ impl Client {
         }
     }
 
-    /// Finishes a pull, or first requests the next batch of lost patterns in round-robin order.
+    /// Finishes a pull, or first requests the lost patterns.
     fn request_lost(&mut self, replica: &mut AnyReplica, has_all: bool) -> Result<Next> {
         self.needed.clear();
         if self.is_incomplete {
             return Ok(Next::Done(Outcome::Busy));
         }
         if replica.lost.is_empty() {
+            self.has_merged = false;
             // States of an abandoned catch-up are not needed any more.
             replica.forget_fetched()?;
             return Ok(Next::Done(Outcome::UpToDate { has_all }));
         }
 
-        let rest = replica.lost.range(self.peer.next_lost..);
-        let mut lost_keys = rest
-            .chain(replica.lost.range(..self.peer.next_lost))
-            .map(|(key, _)| *key);
-        let keys = lost_keys.by_ref().take(RESTORE_MAX).collect();
-        self.peer.next_lost = lost_keys.next().unwrap_or_default();
-        self.stage = Stage::Restore {
+        let restore = Restore {
             has_all,
-            has_diverged: false,
+            ..Restore::default()
         };
-        Ok(Next::Send(vec![Request::Get(keys)]))
+        Ok(self.begin_restore(replica, restore))
+    }
+
+    fn begin_restore(&mut self, replica: &AnyReplica, restore: Restore) -> Next {
+        self.asked = replica.loss_id();
+        self.request_lost_from(Key::default(), replica, restore)
+    }
+
+    fn request_lost_from(&mut self, from: Key, replica: &AnyReplica, restore: Restore) -> Next {
+        let mut lost_keys = replica.lost.range(from..).map(|(key, _)| *key);
+        let keys = lost_keys.by_ref().take(RESTORE_MAX).collect();
+        let next = lost_keys.next();
+        self.stage = Stage::Restore(Restore { next, ..restore });
+        Next::Send(vec![Request::Get(keys)])
+    }
+
+    /// Ends a pull in which the peer has sent all that it has of the lost patterns.
+    fn answered(&mut self, replica: &AnyReplica, outcome: Outcome) -> Next {
+        let asked = self.asked.take().unwrap_or_default();
+        let asked = BTreeSet::from_iter(asked.iter());
+        let loss = replica.loss_id();
+        let loss = loss.filter(|loss| loss.iter().all(|part| asked.contains(part)));
+        self.answer = loss.map(|loss| Answer {
+            loss,
+            is_peer_damaged: self.peer.is_damaged,
+        });
+        Next::Done(outcome)
     }
 
     /// Finishes a pull that has asked for lost patterns, or continues it with a catch-up.
-    fn end_restore(
-        &mut self,
-        replica: &mut AnyReplica,
-        has_all: bool,
-        has_diverged: bool,
-    ) -> Result<Next> {
-        if self.peer.oversized.is_some() {
-            return Ok(Next::Done(Outcome::TooLarge));
+    fn end_restore(&mut self, replica: &mut AnyReplica, restore: Restore) -> Result<Next> {
+        let Restore {
+            has_all,
+            has_diverged,
+            is_refused,
+            ..
+        } = restore;
+        if is_refused && !replica.has_damaged_log() {
+            return Ok(self.answered(replica, Outcome::PeerQuarantined));
         }
 
         // Only a peer with all events of a lost pattern knows its current state. If entries may be
@@ -481,9 +498,9 @@ impl Client {
 
         replica.forget_fetched()?;
         if replica.has_damaged_log() && !has_all {
-            return Ok(Next::Done(Outcome::Quarantined));
+            return Ok(self.answered(replica, Outcome::Quarantined));
         }
-        Ok(Next::Done(Outcome::UpToDate { has_all }))
+        Ok(self.answered(replica, Outcome::UpToDate { has_all }))
     }
 
     /// Asks whether the peer's log is damaged.
@@ -515,11 +532,20 @@ impl Client {
         if replica.flag_lost_entries()? {
             return Ok(Next::Done(Outcome::Busy));
         }
+        self.peer.is_damaged = is_peer_damaged;
         if is_peer_damaged && !replica.has_damaged_log() {
-            return Ok(Next::Done(match reason {
-                Reason::Losses { has_all } => Outcome::UpToDate { has_all },
-                Reason::MissingEvents | Reason::DifferentRoots => Outcome::PeerQuarantined,
-            }));
+            return Ok(match reason {
+                Reason::Losses { has_all } => self.answered(replica, Outcome::UpToDate { has_all }),
+                _ if replica.lost.is_empty() => Next::Done(Outcome::PeerQuarantined),
+                // Contents are verified by their digests, so any peer may supply them.
+                Reason::MissingEvents | Reason::DifferentRoots => {
+                    let restore = Restore {
+                        is_refused: true,
+                        ..Restore::default()
+                    };
+                    self.begin_restore(replica, restore)
+                }
+            });
         }
         // A pull from another peer may have repaired a difference of the roots by now.
         let roots_differ = reason == Reason::DifferentRoots;

@@ -17,10 +17,6 @@ use crate::replica::storage::{EventHashes, Position, State};
 /// A peer sent a response that does not belong to the last request.
 pub(super) const UNEXPECTED: Error = Error::Unexpected("a response to another request");
 
-/// Memory limit in bytes for reassembling one state from its pieces. It is enough for a pattern
-/// whose 65,536 episodes were cited one by one on each of two replicas.
-pub(super) const STATE_MAX: usize = 52 * 1024 * 1024;
-
 /// The first 8 bytes of a digest, as sent in checks and tree comparisons.
 pub(super) fn digest_prefix(digest: &Digest) -> [u8; 8] {
     digest.0.first_chunk().copied().unwrap_or_default()
@@ -318,7 +314,4 @@ pub enum Outcome {
     /// This replica has all events that the peer had, but its own log is damaged, and the peer
     /// lacks some of its events. A healthy peer may refuse those until the repair has ended.
     Quarantined,
-    /// A pattern of the peer exceeds the memory limit of a catch-up, so nothing was merged.
-    /// [`Client::oversized_pattern`](crate::replica::Client::oversized_pattern) names it.
-    TooLarge,
 }

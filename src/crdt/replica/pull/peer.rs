@@ -1,9 +1,8 @@
 //! What a client remembers about its peer between messages.
 
-use super::message::{Abridgement, Piece, Request, STATE_MAX, UNEXPECTED, VersionRow};
+use super::message::{Abridgement, Piece, Request, UNEXPECTED, VersionRow};
 use super::server::LIST_MAX;
 use crate::model::codec::Sequence;
-use crate::model::{Content, Entries, Key, PatternId};
 use crate::replica::error::{Error, Result};
 use crate::replica::state::AnyReplica;
 use crate::replica::storage::{Position, State};
@@ -19,14 +18,10 @@ pub(super) enum Received {
 pub(super) struct Peer {
     /// The peer knows the version vector that this replica had at this position of the log.
     sent_until: Option<Position>,
-    /// Round-robin cursor: the next lost pattern to request.
-    pub next_lost: Key,
-    /// A partly reassembled state and its estimated size in bytes.
-    pub partial: Option<(State, usize)>,
-    /// Whether states may exceed [`STATE_MAX`].
-    pub is_unlimited: bool,
-    /// A pattern whose state has exceeded that limit in this pull, and was discarded.
-    pub oversized: Option<PatternId>,
+    /// A partly reassembled state. Its size has no limit, because that of a merge has none.
+    pub partial: Option<State>,
+    /// Whether the peer had the damage flag when it was last asked.
+    pub is_damaged: bool,
     /// The events from the peer that were new, until the caller takes the count.
     pub new_events: u64,
     /// The fetched states of committed catch-ups, until the caller takes the count.
@@ -91,34 +86,20 @@ impl Peer {
             abridgement,
         } = piece;
 
-        let entries = next.entries.memory_size();
-        let contents: usize = next.contents.iter().map(Content::size).sum();
-
-        let (mut state, before) = match self.partial.take() {
-            None => (next, 0),
-            Some((state, _)) if state.pattern != next.pattern => return Err(UNEXPECTED),
-            Some((mut state, before)) => {
+        let state = match self.partial.take() {
+            None => next,
+            Some(state) if state.pattern != next.pattern => return Err(UNEXPECTED),
+            Some(mut state) => {
                 state.entries.extend(next.entries);
                 state.contents.extend(next.contents);
-                (state, before)
+                state
             }
         };
-
-        let size = before + entries + contents;
-        let is_oversized = size > STATE_MAX && !self.is_unlimited;
-        if is_oversized {
-            state.entries = Entries::default();
-            state.contents = Vec::new();
-        }
 
         Ok(match (continues, abridgement) {
             (true, Some(_)) => return Err(UNEXPECTED),
             (true, None) => {
-                self.partial = Some((state, size));
-                None
-            }
-            _ if is_oversized => {
-                self.oversized = Some(state.pattern);
+                self.partial = Some(state);
                 None
             }
             (false, Some(abridgement)) => Some(Received::Abridged(state, abridgement)),

@@ -96,6 +96,12 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.set_lost(DAMAGED_LOG, Some(lost), rows);
     }
 
+    /// Sets the damage flag for a loss that its store has found.
+    pub fn flag_damaged_log(&mut self) -> Result<()> {
+        let flag = self.lost_with_random_digest(None, self.versions.clone());
+        self.record(snapshot_of(flag)).map(drop)
+    }
+
     /// The patterns that are marked as having lost entries.
     pub(in crate::replica) fn patterns_with_lost_entries(
         &self,

@@ -7,12 +7,12 @@
 //!
 //! An erasure in an unrelated store undoes nothing, or joining that store would cost all that the
 //! engines have learned. Before its first write, an engine's node therefore records its cluster and
-//! some actors of the space. An erasure is **related** if it took place in that cluster, or has seen
-//! one of those actors or of the engines' own.
+//! some actors of the space. An erasure is **related** if it took place in that cluster, or has
+//! seen one of those actors or of the engines' own.
 //!
 //! A hidden local space has one pattern for each space, with the episodes
-//! `writes-ACTOR-OLDEST-KNOWN`, `cutoff-TIME-CUTOFF`, `cluster-ID` and `knew-ACTOR`. All numbers are
-//! decimal, and times are Unix milliseconds.
+//! `writes-ACTOR-OLDEST-KNOWN`, `cutoff-TIME-CUTOFF`, `cluster-ID` and `knew-ACTOR`. All numbers
+//! are decimal, and times are Unix milliseconds.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -26,7 +26,6 @@ use super::sentinels::Sentinels;
 use crate::erasure::{self, ALL_PATTERNS, Erasure, REMOVAL_BATCH};
 use crate::keys::Keyring;
 use crate::platform::environment;
-use crate::tombstone::space_of;
 use crate::writer::{ReadMode, Result, Writer, milliseconds};
 
 /// How many actors a node records, those with the most events first. An erasure need only have seen
@@ -60,11 +59,6 @@ impl SpaceErasure {
     }
 }
 
-/// The name of the space. The tombstone space of a local space is hidden.
-fn records() -> Result<SpaceName> {
-    Ok(space_of(&SpaceName::new(".feed/erasures")?))
-}
-
 /// Changes whenever the records may read differently: after a write, a load, a loss or a repair.
 #[derive(Clone, Copy, PartialEq, Default)]
 pub struct RecordsVersion {
@@ -74,13 +68,13 @@ pub struct RecordsVersion {
 }
 
 impl RecordsVersion {
-    pub fn read(writer: &Writer) -> Result<Self> {
-        let view = writer.space(&records()?).unwrap_or_default();
-        Ok(Self {
+    pub fn read(writer: &Writer) -> Self {
+        let view = writer.space(&erasure::engine_records()).unwrap_or_default();
+        Self {
             end: view.end,
             written_until: view.written_until,
             lost: view.lost.len(),
-        })
+        }
     }
 }
 
@@ -282,7 +276,7 @@ fn versions(writer: &Writer, space: &SpaceName) -> Result<Versions> {
 }
 
 fn read(writer: &Writer, space: &SpaceName) -> Result<BTreeSet<EpisodeId>> {
-    let records = records()?;
+    let records = erasure::engine_records();
     if writer.space(&records).is_none() {
         return Ok(BTreeSet::new());
     }
@@ -300,7 +294,7 @@ fn write(
         return Ok(());
     }
 
-    let records = records()?;
+    let records = erasure::engine_records();
     let id = PatternId::new(space.as_str())?;
     let mut changes = vec![(Change::CiteMissing(id.clone(), added), 0)];
     if !removed.is_empty() {

@@ -25,6 +25,10 @@ pub enum Input {
     /// The application wants something done. Each command is answered exactly once.
     Command(CallId, Command),
 
+    /// The peers that have answered for all lost data, or `None` if none has to. All other nodes
+    /// are dialed, even in a large cluster.
+    Heard(Option<BTreeSet<PeerId>>),
+
     /// The node has started listening on this port.
     Listening(u16),
     /// This node's addresses have changed. `announced` are those that peers are told about, and

@@ -217,6 +217,33 @@ impl State {
         self.node.awaits_first_sync()
     }
 
+    /// The neighbors from which this node has pulled all spaces, each with whether it replicates
+    /// every space.
+    pub fn pulled_peers(&self) -> Vec<(PeerId, bool)> {
+        let Node {
+            cluster, spaces, ..
+        } = &self.node;
+        let peers = cluster.peers.iter();
+        let pulled = peers.filter(|(id, _)| status::has_pulled_from(id, cluster, spaces));
+        pulled
+            .map(|(id, peer)| (*id, peer.hello().is_some_and(|hello| hello.all_spaces)))
+            .collect()
+    }
+
+    /// The other nodes that may connect.
+    pub fn members(&self, now: Now) -> Vec<PeerId> {
+        self.node
+            .cluster
+            .overlay_nodes(now)
+            .map(|node| node.id)
+            .collect()
+    }
+
+    /// Whether a neighbor offers `space`. `None` while its list is incomplete.
+    pub fn is_replica(&self, peer: &PeerId, space: &SpaceName) -> Option<bool> {
+        self.node.spaces.is_replica(peer, space)
+    }
+
     /// Maps replica ids, in hexadecimal, to the names of their nodes.
     pub fn replica_names(&self) -> BTreeMap<String, String> {
         status::replica_names(&self.node.cluster)
@@ -238,6 +265,7 @@ impl State {
                 node.update_draining(cx);
             }
 
+            Input::Heard(heard) => node.dialer.heard = heard,
             Input::Listening(port) => node.on_listening(port, cx),
             Input::LocalAddresses {
                 listeners,

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use consilience_crdt::model::codec::{digest, encode, encoded_length};
-use consilience_crdt::model::{ReplicaId, SpaceName};
+use consilience_crdt::model::{Actor, Digest, ReplicaId, SpaceName};
 use consilience_crdt::replica::{Request, Response};
 use libp2p::{Multiaddr, PeerId};
 use serde::{Deserialize, Serialize};
@@ -82,6 +82,33 @@ pub enum StreamMessage {
     /// replies with a list of names, which is incomplete if it has [`CHANGED_MAX`].
     #[serde(rename = "p")]
     Poll,
+    /// Asks whether the other node has replicas of spaces in which this one has lost data. It
+    /// replies with one [`Holding`] for each. Only nodes from revision 3 on know this message.
+    #[serde(rename = "i")]
+    Inquiry(Vec<SoughtSpace>),
+}
+
+/// A space in a [`StreamMessage::Inquiry`], which may be one that its node withholds.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct SoughtSpace {
+    /// The digest of its name.
+    pub name: Digest,
+    /// Its actors, unless they are too many. A space with none of them is an unrelated one.
+    pub actors: Option<Vec<Actor>>,
+}
+
+/// What a node has of a [`SoughtSpace`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Holding {
+    /// None of its events.
+    #[serde(rename = "n")]
+    Nothing,
+    /// A replica that may be pulled.
+    #[serde(rename = "o")]
+    Offered,
+    /// A replica that the node does not replicate at present.
+    #[serde(rename = "w")]
+    Withheld,
 }
 
 /// The bytes that a response counts toward [`BATCH_BYTES`].

@@ -93,10 +93,12 @@ pub struct Shared {
     pub reports: mpsc::Sender<Event>,
     /// This node's description, and the spaces that peers may pull.
     pub offered: watch::Sender<Offered>,
+    /// Tells the links to ask again about lost data.
+    pub inquiries: watch::Sender<()>,
     pub arrivals: UnreportedArrivals,
     pub long_messages: Arc<Semaphore>,
     pub full_batches: Arc<Semaphore>,
-    /// Allows one catch-up at a time, because a large pattern can make it take 52 MiB.
+    /// Allows one catch-up at a time, because it holds each pattern in memory, however large.
     pub catch_up: Arc<Semaphore>,
     pub rows: Arc<Semaphore>,
     pub jobs: Arc<Semaphore>,
@@ -113,6 +115,7 @@ impl Shared {
             events,
             reports,
             offered: watch::Sender::default(),
+            inquiries: watch::Sender::default(),
             arrivals: UnreportedArrivals::default(),
             long_messages: semaphore(LONG_MESSAGES_MAX),
             full_batches: semaphore(FULL_BATCHES_MAX),

@@ -21,6 +21,7 @@ use libp2p_stream::IncomingStreams;
 use self::rows::{RowBudget, Rows};
 use super::channel::{Channel, Fault, Shared};
 use super::event::Event;
+use super::inquiries;
 use crate::net::proto::wire::{BATCH_BYTES, BATCH_SPACES_MAX, StreamMessage, response_size};
 use crate::net::proto::{Comparison, Input, OfferReceiver, Tracker};
 use crate::writer::Replicas;
@@ -113,6 +114,9 @@ impl Responder {
                 }
                 StreamMessage::Batch(requests) => self.answer_batch(requests).await?,
                 StreamMessage::Poll => self.answer_poll().await?,
+                StreamMessage::Inquiry(sought) => {
+                    inquiries::answer(&mut self.channel, sought).await?;
+                }
             }
         }
     }

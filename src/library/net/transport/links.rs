@@ -1,6 +1,6 @@
 //! The tasks that run the two sync streams of each link.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -29,6 +29,8 @@ pub struct Links {
     /// The tasks that answer the peers' pulls, each with the number of its stream.
     inbound: BTreeMap<PeerId, (u64, Tasks)>,
     inbound_count: u64,
+    /// The peers that would take an inquiry for a fault.
+    pub without_inquiries: BTreeSet<PeerId>,
 }
 
 /// The task that pulls from a peer and sends it control messages.
@@ -48,6 +50,7 @@ impl Links {
             outbound: BTreeMap::new(),
             inbound: BTreeMap::new(),
             inbound_count: 0,
+            without_inquiries: BTreeSet::new(),
         }
     }
 
@@ -60,6 +63,7 @@ impl Links {
             work,
             messages,
             is_aborted,
+            answers_inquiries: !self.without_inquiries.contains(&peer),
         };
         let task = outbound::run(
             self.shared.clone(),

@@ -4,6 +4,8 @@
 //! Each step of the sync [`Client`]s runs on the writer thread. A failed stream is reopened with
 //! exponential backoff.
 
+pub(super) mod batch;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::mem::take;
@@ -11,8 +13,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use consilience_crdt::model::{Digest, SpaceName};
-use consilience_crdt::replica::{Client, Next, Outcome, Request};
+use consilience_crdt::model::SpaceName;
+use consilience_crdt::replica::{Answer, Client, LossId, Next, Outcome, Request};
 use futures::future::try_join;
 use futures::{AsyncReadExt, FutureExt};
 use libp2p::PeerId;
@@ -21,18 +23,21 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::task::{spawn_blocking, yield_now};
-use tokio::time::{timeout, timeout_at};
+use tokio::time::{sleep, timeout, timeout_at};
 
-use super::batch::{Batch, Pull, Received, invalid_answer};
+use self::batch::{Batch, Pull, Received, invalid_answer};
 use super::channel::{
     Channel, DECODED_FRAMES_MAX, FRAME_TIMEOUT, Fault, Shared, sleep_after_failures,
 };
+use super::inquiries;
 use super::sync::PROTOCOL;
 use super::tap::Tapped;
 use super::tap::activity::Activity;
 use crate::directory::{Heard, Source};
+use crate::net::proto::backoff::back_off;
 use crate::net::proto::wire::{
-    BATCH_BYTES, CHANGED_MAX, ControlMessage, OFFER_PAGE, StreamMessage, response_size,
+    BATCH_BYTES, BATCH_SPACES_MAX, CHANGED_MAX, ControlMessage, Holding, OFFER_PAGE, StreamMessage,
+    response_size,
 };
 use crate::net::proto::{Input, OfferSender, Offered, Polled, PullResult, Tracker};
 use crate::process::Arrivals;
@@ -41,12 +46,18 @@ use crate::writer::Replicas;
 /// The timeout for opening a stream, because libp2p can lose one without reporting an error.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How often an inquiry pulls a space whose peer has yet to answer, and the pause in between. An
+/// answer after a catch-up takes a second pull, once the merge has ended.
+const INQUIRY_PULLS: usize = 4;
+const INQUIRY_PAUSE: Duration = Duration::from_millis(50);
+
 /// The work that is queued for the outbound stream to one peer.
 pub struct Inbox {
     pub work: mpsc::Receiver<Work>,
     pub messages: mpsc::Receiver<ControlMessage>,
     /// Whether the current batch has been preempted.
     pub is_aborted: watch::Receiver<bool>,
+    pub answers_inquiries: bool,
 }
 
 /// An exchange that occupies the stream until the peer has answered.
@@ -81,7 +92,8 @@ pub async fn run(
                 is_aborted: inbox.is_aborted.clone(),
                 tracker: Tracker::default(),
                 catch_up: None,
-                heard_losses: Vec::new(),
+                answers: Vec::new(),
+                inquired: None,
             };
 
             if let Err(fault) = puller.run(&mut inbox).await {
@@ -134,20 +146,35 @@ struct Puller {
     /// pulls end.
     catch_up: Option<OwnedSemaphorePermit>,
     /// The losses that the peer has answered about since the last report.
-    heard_losses: Vec<(SpaceName, Digest)>,
+    answers: Vec<(SpaceName, Answer)>,
+    inquired: Option<Inquired>,
+}
+
+/// The last inquiry. Those that settle nothing back off, because their pulls can be catch-ups.
+struct Inquired {
+    unheard: usize,
+    repetitions: u32,
+    blocked_until: Instant,
 }
 
 impl Puller {
     /// Returns when the stream has failed.
     async fn run(&mut self, inbox: &mut Inbox) -> Result<(), Fault> {
         let mut unexpected = [0];
+        let mut inquiries = self.channel.shared.inquiries.subscribe();
+        // This precedes all pulls, so that a single sync hears the peer.
+        self.inquire(inbox, true).await?;
         loop {
             tokio::select! {
+                _ = inquiries.changed() => {
+                    self.inquire(inbox, false).await?;
+                    inquiries.mark_unchanged();
+                }
                 _ = self.offered.changed() => self.send_offers().await?,
                 Some(message) = inbox.messages.recv() => self.send_control(message).await?,
                 Some(work) = inbox.work.recv() => {
                     match work {
-                        Work::Pull(spaces) => self.pull(spaces, inbox).await?,
+                        Work::Pull(spaces) => self.pull(spaces, inbox, true).await?,
                         Work::Poll => self.poll().await?,
                     }
                     self.failures = 1;
@@ -199,9 +226,76 @@ impl Puller {
         Ok(self.tracker.on_answer(&journal, changed))
     }
 
-    /// Runs a batch of pulls, and reports each to the state machine even if it fails.
-    async fn pull(&mut self, spaces: Vec<SpaceName>, inbox: &mut Inbox) -> Result<(), Fault> {
+    /// Asks about the losses that the peer has yet to answer for, and pulls those spaces if it has
+    /// them. On a new stream, the schedule has yet to pull the spaces that this node offers.
+    async fn inquire(&mut self, inbox: &mut Inbox, is_new: bool) -> Result<(), Fault> {
+        if !inbox.answers_inquiries {
+            return Ok(());
+        }
+        let peer = self.peer.to_string();
+        let shared = self.channel.shared.clone();
+        let unheard = inquiries::unheard(&shared, &peer).await?;
+        let same = self
+            .inquired
+            .as_ref()
+            .filter(|last| last.unheard == unheard.len());
+        if same.is_some_and(|last| Instant::now() < last.blocked_until) {
+            return Ok(());
+        }
+        let repetitions = same.map_or(0, |last| last.repetitions + 1);
+        self.inquired = Some(Inquired {
+            unheard: unheard.len(),
+            repetitions,
+            blocked_until: Instant::now() + back_off(repetitions, 0),
+        });
+
+        let mut lacked = Vec::new();
+        let mut to_pull = Vec::new();
+        let mut rest = unheard.as_slice();
+        while !rest.is_empty() {
+            self.send_offers().await?;
+            let spaces = rest
+                .iter()
+                .take(BATCH_SPACES_MAX)
+                .map(|(space, _)| space.clone());
+            let holdings = inquiries::ask(&mut self.channel, spaces.collect()).await?;
+            for ((space, loss), holding) in rest.iter().zip(&holdings) {
+                let is_scheduled = is_new && shared.offered.borrow().spaces().contains_key(space);
+                match holding {
+                    Holding::Nothing => lacked.push((space.clone(), loss.clone())),
+                    Holding::Offered if !is_scheduled => to_pull.push(space.clone()),
+                    Holding::Offered | Holding::Withheld => {}
+                }
+            }
+            rest = &rest[holdings.len()..];
+        }
+        self.record_heard(Source::OtherPeer(peer.clone()), lacked)
+            .await;
+
+        // Scheduled pulls wait behind these, so the other spaces are left to the next inquiry.
+        to_pull.truncate(BATCH_SPACES_MAX);
+        for _ in 0..INQUIRY_PULLS {
+            if to_pull.is_empty() || *self.is_aborted.borrow() {
+                break;
+            }
+            self.pull(to_pull.clone(), inbox, false).await?;
+            let unheard = BTreeMap::from_iter(inquiries::unheard(&shared, &peer).await?);
+            to_pull.retain(|space| unheard.contains_key(space));
+            sleep(INQUIRY_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Runs a batch of pulls. If the state machine has scheduled them, reports each to it, even if
+    /// it fails.
+    async fn pull(
+        &mut self,
+        spaces: Vec<SpaceName>,
+        inbox: &mut Inbox,
+        is_scheduled: bool,
+    ) -> Result<(), Fault> {
         let mut batch = Batch::new(spaces);
+        batch.is_reported = is_scheduled;
         while !batch.is_finished() {
             let result = self.advance(&mut batch, inbox).await;
             match result {
@@ -212,7 +306,7 @@ impl Puller {
                 self.catch_up = None;
                 self.activity.set_catching_up(false);
             }
-            self.record_heard().await;
+            self.record_answers().await;
             if let Some(pulled) = batch.take_report(self.peer) {
                 self.channel.shared.report(Input::Pulled(pulled)).await;
             }
@@ -221,15 +315,25 @@ impl Puller {
         Ok(())
     }
 
-    /// Saves which losses the peer has answered about, for `repair` to show.
-    async fn record_heard(&mut self) {
-        let losses = take(&mut self.heard_losses);
+    async fn record_answers(&mut self) {
+        let mut answers = take(&mut self.answers);
+        answers.sort_by_key(|(_, answer)| answer.is_peer_damaged);
+        for same in answers.chunk_by(|(_, a), (_, b)| a.is_peer_damaged == b.is_peer_damaged) {
+            let source = Source::of(self.peer.to_string(), &same[0].1);
+            let losses = same
+                .iter()
+                .map(|(space, answer)| (space.clone(), answer.loss.clone()));
+            self.record_heard(source, losses.collect()).await;
+        }
+    }
+
+    /// Saves which losses the peer has answered for.
+    async fn record_heard(&mut self, source: Source, losses: Vec<(SpaceName, LossId)>) {
         if !losses.is_empty()
             && let Some(directory) = self.channel.shared.directory.clone()
         {
-            let source = Source::Peer(self.peer.to_string());
             // This fails only when the network is stopping.
-            let _ = spawn_blocking(move || Heard::record(&directory, source, &losses)).await;
+            let _ = spawn_blocking(move || Heard::record(&directory, &source, &losses)).await;
         }
     }
 
@@ -433,7 +537,8 @@ impl Puller {
 
     /// Finishes the pulls that have ended or must wait for a turn, and queues the others in order.
     fn sort_out(&mut self, pulls: Vec<Pull>, batch: &mut Batch) {
-        for pull in pulls.into_iter().rev() {
+        for mut pull in pulls.into_iter().rev() {
+            let answer = pull.client.take_answer();
             let outcome = if let Next::Done(outcome) = pull.next {
                 self.clients.insert(pull.space.clone(), pull.client);
                 outcome
@@ -448,8 +553,8 @@ impl Puller {
             if pull.is_damaged {
                 self.tracker.mark_changed(pull.space.clone());
             }
-            let heard = pull.heard_loss.map(|loss| (pull.space.clone(), loss));
-            self.heard_losses.extend(heard);
+            self.answers
+                .extend(answer.map(|answer| (pull.space.clone(), answer)));
             pull.trace.finish(outcome);
             batch.finish(pull.space, PullResult::Ended(outcome));
         }

@@ -14,7 +14,15 @@ pub const PROTOCOL: StreamProtocol = StreamProtocol::new("/consilience/sync/9");
 /// The agent string in `identify`. The number after the plus sign tells apart nodes with the same
 /// package version and [`PROTOCOL`], so raise it whenever a node behaves differently towards its
 /// peers. A string without a number counts as 1.
-pub const AGENT: &str = concat!("consilience/", env!("CARGO_PKG_VERSION"), "+2");
+pub const AGENT: &str = concat!("consilience/", env!("CARGO_PKG_VERSION"), "+3");
+
+/// Whether a node with this agent string answers inquiries about lost data.
+pub fn answers_inquiries(agent: &str) -> bool {
+    let revision = agent
+        .rsplit_once('+')
+        .map(|(_, number)| number.parse::<u32>());
+    matches!(revision, Some(Ok(3..)))
+}
 
 /// zstd's default level. Higher ones would slow down a sync on a fast network.
 const ZSTD_LEVEL: i32 = 3;

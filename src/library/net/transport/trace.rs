@@ -1,8 +1,7 @@
 //! What operators see of replication: the spans of pulls and catch-ups, and counts of arrivals.
 //!
 //! Spans and their events hold peer ids, space names and numbers. They never hold any part of a
-//! pattern, nor an error message, which could quote one. The error for an oversized pattern, which
-//! names its id, is logged outside the spans.
+//! pattern, nor an error message, which could quote one.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -69,14 +68,6 @@ impl PullTrace {
             self.catch_up = Some(span);
         }
 
-        if let (Next::Done(_), Some(pattern)) = (next, client.oversized_pattern()) {
-            tracing::error!(
-                parent: None,
-                peer = %self.peer, %space, %pattern,
-                "a pattern is too large to fetch: load a dump from that peer"
-            );
-        }
-
         let arrivals = Arrivals {
             gossip_events: 0,
             pull_events: client.take_new_events(),
@@ -98,7 +89,6 @@ impl Drop for PullTrace {
             Some(Outcome::UpToDate { .. } | Outcome::Merging { .. }) => "complete",
             Some(Outcome::Busy) => "busy",
             Some(Outcome::Quarantined | Outcome::PeerQuarantined) => "quarantined",
-            Some(Outcome::TooLarge) => "too large",
             None => "interrupted",
         };
 

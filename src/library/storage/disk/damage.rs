@@ -41,6 +41,11 @@ impl Disk {
         }
     }
 
+    /// The position of the last record that this process has found to be damaged.
+    pub fn last_damage(&self) -> Option<Position> {
+        self.last_damage
+    }
+
     /// Whether the log still has a record that this process has found to be damaged.
     pub fn has_known_damage(&self) -> bool {
         self.last_damage.is_some_and(|at| at >= self.log.start())
@@ -61,11 +66,16 @@ impl Disk {
     /// Finds the gaps that a replay from `position` can skip. The spaces must be the index's.
     pub(super) fn find_missing_tails(&mut self, position: Position) -> io::Result<()> {
         self.missing_tails.clear();
-        if self.log.known_gaps()?.iter().any(|gap| gap.end > position) {
+        let mut gaps = self.log.known_gaps()?;
+        gaps.retain(|gap| gap.end > position);
+        if let Some(last) = gaps.last() {
             let spaces = self.spaces.iter();
             let indexed = spaces
                 .map(|(number, space)| (*number, (space.name.clone(), space.versions.clone())));
             self.missing_tails = missing_tails(&self.log, &indexed.collect(), position)?;
+            // Without later start records, whole spaces may be missing.
+            self.has_unattributed_gap = !self.missing_tails.is_empty()
+                || read_start_records(&self.log, last.end)?.spaces.is_empty();
         }
         Ok(())
     }

@@ -74,6 +74,12 @@ pub trait Files: Send + Sync {
         Ok(())
     }
 
+    /// Writes the deleted files that are still open back to their directory. Call it between two
+    /// writes.
+    fn restore_deleted(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// The size in bytes above which the log rotates to a new file.
     fn file_max(&self) -> u64 {
         environment::lowered(Limit::LogFile).map_or(FILE_MAX, |bytes| bytes as u64)
@@ -432,6 +438,13 @@ impl Files for LogDirectory {
 
     fn check_not_replaced(&self) -> io::Result<()> {
         self.segments.check_not_replaced()
+    }
+
+    fn restore_deleted(&self) -> io::Result<()> {
+        if self.is_read_only {
+            return Ok(());
+        }
+        self.segments.restore_deleted()
     }
 
     fn cut(&self, at: Position) -> io::Result<()> {

@@ -6,6 +6,7 @@
 //! from run to run. The notes are in memory only, and take about 16 bytes per run.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use consilience_crdt::replica::Position;
 
@@ -52,10 +53,30 @@ impl Runs {
     /// Scans a part of the log from `at`, and returns the end of the scanned range around it.
     fn scan(&mut self, files: &dyn Files, at: Position, end: Position) -> Position {
         // Close a short gap after the previous range, or every later scan would stop at that gap.
-        let (start, mut position) = match self.scanned.range(..=at).next_back() {
-            Some((&start, &scanned_end)) if at - scanned_end < SCAN_BYTES => (start, scanned_end),
-            _ => (at, at),
-        };
+        if let Some((&start, &scanned_end)) = self.scanned.range(..=at).next_back()
+            && at - scanned_end < SCAN_BYTES
+        {
+            let reached = self.extend(files, start..scanned_end, at, end);
+            if reached >= at {
+                return reached;
+            }
+        }
+        // The previous range is far away, or ends at an unreadable record.
+        self.extend(files, at..at, at, end)
+    }
+
+    /// Extends a scanned range towards `at` and beyond, and returns its new end.
+    fn extend(
+        &mut self,
+        files: &dyn Files,
+        scanned: Range<Position>,
+        at: Position,
+        end: Position,
+    ) -> Position {
+        let Range {
+            start,
+            end: mut position,
+        } = scanned;
         let next_range = self.scanned.range(at + 1..).next();
         let limit = next_range.map_or(end, |(start, _)| end.min(*start));
 
@@ -79,7 +100,7 @@ impl Runs {
 
         let scanned_end = self.scanned.remove(&position).unwrap_or(position);
         self.scanned.insert(start, scanned_end);
-        scanned_end.max(at)
+        scanned_end
     }
 
     /// Forgets the runs before `start`, whose files have been deleted.

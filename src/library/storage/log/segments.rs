@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -234,10 +234,45 @@ impl Segments {
             // A lack of permissions or descriptors says nothing about the file.
             Err(error) if error.kind() != io::ErrorKind::NotFound => Ok(()),
             _ => Err(io::Error::other(format!(
-                "{} was deleted or replaced: restart the programs that use this store",
+                "{} was deleted or replaced: if only log files were deleted, run `consilience \
+                 repair` now. Otherwise, restart the programs that use this store",
                 self.path.display()
             ))),
         }
+    }
+
+    /// Copies the deleted files that are still open back to their paths. Does nothing if the
+    /// directory was moved or replaced, or has a file of another log.
+    pub fn restore_deleted(&self) -> io::Result<()> {
+        if self.file_path(0).is_err() {
+            return Ok(());
+        }
+        let present = read_lengths(&self.path)?;
+        let mut state = self.state_mut();
+        if !present.keys().all(|at| state.segments.contains_key(at)) {
+            return Ok(());
+        }
+
+        for (start, segment) in &mut state.segments {
+            let Some(deleted) = segment
+                .file
+                .as_ref()
+                .filter(|_| !present.contains_key(start))
+            else {
+                continue;
+            };
+            let mut copy = tempfile::NamedTempFile::new_in(&self.path)?;
+            copy.as_file()
+                .set_permissions(deleted.metadata()?.permissions())?;
+            // All other reads and writes name their offset.
+            (&**deleted).rewind()?;
+            io::copy(&mut &**deleted, &mut copy)?;
+            platform::sync_file(copy.as_file())?;
+            let restored = copy.persist_noclobber(self.path.join(file_name(*start)))?;
+            segment.file = Some(Arc::new(restored));
+            self.directory.sync()?;
+        }
+        Ok(())
     }
 
     fn state(&self) -> RwLockReadGuard<'_, State> {

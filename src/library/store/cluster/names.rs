@@ -54,7 +54,7 @@ impl Cluster<'_> {
             return Ok(NodeNames::default());
         };
         Ok(NodeNames::among(
-            &settings.iter().collect::<Result<Vec<_>>>()?,
+            &settings.readable().collect::<Result<Vec<_>>>()?,
         ))
     }
 
@@ -76,7 +76,7 @@ impl Cluster<'_> {
 
         let settings = self.settings()?;
         let id = id(&self.replica_id()?);
-        let Some(old) = settings.get(&id)? else {
+        let Some(old) = settings.find(&id)? else {
             return settings.cite_missing(&id, [name]).map(drop);
         };
 

@@ -4,18 +4,36 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
-use consilience_crdt::model::{Digest, SpaceName};
+use consilience_crdt::model::SpaceName;
+use itertools::Itertools;
+use serde::Deserialize;
 
 use super::Maintenance;
-use crate::directory::Heard;
-use crate::erasure;
-use crate::process::Call;
-use crate::writer::{Loss, Result};
+use crate::directory::{Heard, PrivateFile, Source};
+use crate::keys::PEERS;
+use crate::process::{Call, Decision};
+use crate::writer::{Error, ErrorKind, Loss, Result, unknown_spaces};
 
 /// What a store has lost, and whom it has asked for it since.
 pub struct Losses {
     spaces: BTreeMap<SpaceName, Loss>,
     heard: Heard,
+    peers: Vec<KnownPeer>,
+}
+
+/// The part of the network's saved state that names the other nodes.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct KnownPeers {
+    peers: Vec<KnownPeer>,
+}
+
+#[derive(Deserialize)]
+struct KnownPeer {
+    id: String,
+    #[serde(default)]
+    name: String,
+    decision: Option<Decision>,
 }
 
 impl fmt::Debug for Losses {
@@ -27,47 +45,112 @@ impl fmt::Debug for Losses {
 }
 
 impl Losses {
-    /// Whether any pattern of `space` may be incomplete, so that healthy nodes do not merge it.
-    pub fn has_damaged_log(&self, space: &str) -> bool {
-        matches!(self.spaces.get(space), Some(loss) if loss.has_damaged_log)
+    /// Names the known peers that may have some of what `space` has lost.
+    pub fn unheard_peers(&self, space: &SpaceName) -> Vec<&str> {
+        let Some(loss) = self.shared_loss(space) else {
+            return Vec::new();
+        };
+        let peers = self.peers.iter();
+        let unheard = peers.filter(|peer| !self.heard.has_peer(&peer.id, space, &loss.id));
+        unheard
+            .map(|peer| {
+                if peer.name.is_empty() {
+                    &*peer.id
+                } else {
+                    &*peer.name
+                }
+            })
+            .collect()
     }
 
-    /// Whether the peer with this id has sent what it has of all that is lost.
-    pub fn has_heard_peer(&self, id: &str) -> bool {
-        self.has_heard(|space, loss| self.heard.has_peer(id, space, loss))
-    }
-
-    /// Whether all that is lost was sought in a folder below `parent`, or in any if that is `None`.
-    pub fn has_heard_folder(&self, parent: Option<&Path>) -> bool {
-        self.has_heard(|space, loss| {
+    /// Whether what `space` has lost was sought in a folder below `parent`, or in any if that is
+    /// `None`.
+    pub fn has_heard_folder(&self, space: &SpaceName, parent: Option<&Path>) -> bool {
+        match self.shared_loss(space) {
             // Only peers replicate the member list.
-            is_member_list(space) || self.heard.has_folder(parent, space, loss)
-        })
+            Some(loss) if !space.is_membership_space() => {
+                self.heard.has_folder(parent, space, &loss.id)
+            }
+            _ => true,
+        }
     }
 
-    /// Whether `has_answered` holds for each loss of a space that other nodes may have.
-    fn has_heard(&self, has_answered: impl Fn(&SpaceName, Digest) -> bool) -> bool {
-        self.spaces.iter().all(|(space, loss)| {
-            let is_shared = !space.is_local() || space.is_of_removed() || is_member_list(space);
-            !is_shared || !loss.has_events || loss.id.is_some_and(|id| has_answered(space, id))
-        })
+    fn shared_loss(&self, space: &SpaceName) -> Option<&Loss> {
+        self.spaces.get(space).filter(|loss| loss.concerns_others)
     }
-}
-
-fn is_member_list(space: &SpaceName) -> bool {
-    space.is_membership_space() && *space != erasure::space()
 }
 
 #[doc(hidden)]
 impl Maintenance<'_> {
-    /// Returns what the store has lost.
+    /// Returns what the store has lost. Fails if it has lost any shared data, and its list of peers
+    /// cannot be read.
     pub fn losses(&self) -> Result<Losses> {
-        let spaces = self.store.call(&Call::losses())?;
-        let heard = match self.store.access().folder() {
-            Some(directory) if !spaces.is_empty() => Heard::read(&directory),
-            _ => Heard::default(),
+        let mut losses = Losses {
+            spaces: self.store.call(&Call::losses())?,
+            heard: Heard::default(),
+            peers: Vec::new(),
         };
-        Ok(Losses { spaces, heard })
+        if let Some(directory) = self.store.access().folder()
+            && losses.spaces.values().any(|loss| loss.concerns_others)
+        {
+            losses.heard = Heard::read(&directory);
+            let file = PrivateFile::new(Some(directory.join(PEERS)));
+            let KnownPeers { mut peers } = file.read_json("delete it to forget all peers")?;
+            peers.retain(|peer| peer.decision != Some(Decision::Revoked));
+            losses.peers = peers;
+        }
+        Ok(losses)
+    }
+
+    /// Whether any pattern of `space` may be incomplete, so that healthy nodes do not merge it.
+    pub fn has_damaged_log(&self, space: &str) -> Result<bool> {
+        self.store
+            .call(&Call::has_damaged_log(SpaceName::new(space)?))
+    }
+
+    /// Like [`Maintenance::accept_loss`], for many spaces. Accepts nothing if any is refused.
+    pub fn accept_losses(&self, spaces: &[SpaceName]) -> Result<()> {
+        let losses = self.losses()?;
+        for space in spaces {
+            let unheard = losses.unheard_peers(space);
+            if !unheard.is_empty() {
+                let message = format!(
+                    "cannot accept the loss in space \"{space}\", because this node has not heard \
+                     from these peers since the damage: {}. Sync with them, or forget those that \
+                     are gone",
+                    unheard.iter().join(", ")
+                );
+                return Err(Error::new(ErrorKind::Unreachable, message));
+            }
+        }
+        for space in spaces {
+            self.store.call(&Call::accept_loss(space.clone()))?;
+        }
+        self.forget_heard();
+        Ok(())
+    }
+
+    /// Whether the log has lost its end, and with it perhaps whole spaces.
+    pub fn may_lack_spaces(&self) -> Result<bool> {
+        self.store.call(&Call::may_lack_patterns(unknown_spaces()))
+    }
+
+    /// Notes that the store has merged all spaces of a backup or a folder.
+    pub(crate) fn note_whole_source(&self) -> Result<()> {
+        if self.has_damaged_log(unknown_spaces().as_str())? {
+            self.store.call(&Call::accept_loss(unknown_spaces()))?;
+        }
+        Ok(())
+    }
+
+    /// Stops waiting for the answer of a peer, even if other nodes make it known again.
+    pub(crate) fn note_forgotten(&self, peer: String) -> Result<()> {
+        if let Some(directory) = self.store.access().folder() {
+            let losses = self.store.call(&Call::losses())?.into_iter();
+            let losses: Vec<_> = losses.map(|(space, loss)| (space, loss.id)).collect();
+            Heard::try_record(&directory, &Source::Forgotten(peer), &losses)?;
+        }
+        Ok(())
     }
 
     /// Deletes the record of who was asked, if nothing is lost any more.

@@ -62,7 +62,7 @@ impl Dumps<'_> {
                     continue;
                 };
                 dumped.retain_quotes(is_kept);
-                match space.get(&dumped.id) {
+                match space.find(&dumped.id) {
                     Ok(Some(stored)) => visit(&space, dumped, stored),
                     Err(error) if error.kind() != ErrorKind::Damaged => return Err(error),
                     _ => missing += 1,

@@ -1,5 +1,6 @@
 //! Stores the units of an input: by a merge, or as new writes.
 
+use std::collections::BTreeSet;
 use std::mem;
 
 use consilience_crdt::model::PatternId;
@@ -43,6 +44,8 @@ impl Dumps<'_> {
             plans.push(self.plan(unit)?);
         }
 
+        let is_whole_source =
+            self.store.maintenance().may_lack_spaces()? && self.is_whole_backup()?;
         if let (true, Some(writer)) = (self.mode.is_restore(), self.writer.take()) {
             self.store.call(&Call::succeed(writer))?;
         }
@@ -65,12 +68,40 @@ impl Dumps<'_> {
             }
         }
 
+        if is_whole_source {
+            self.store.maintenance().note_whole_source()?;
+        }
+
         results.extend(self.erased.into_iter().map(|Unit { dump, .. }| Loaded {
             erased: dump.loaded.patterns,
             is_erased_space: true,
             ..dump.loaded
         }));
         Ok(results)
+    }
+
+    /// Whether the input is a backup that can stand in for a lost log: no plain dump, and with
+    /// every stored space that has tombstones.
+    fn is_whole_backup(&self) -> Result<bool> {
+        let is_backup = self.writer.is_some() || self.units.iter().any(|unit| unit.dump.has_more);
+        if !is_backup || !self.is_one_backup || self.is_one_space {
+            return Ok(false);
+        }
+        let included: BTreeSet<_> = self
+            .units
+            .iter()
+            .map(|unit| &unit.dump.loaded.space)
+            .collect();
+        for name in self.store.spaces()? {
+            let space = self.store.handle_of(name);
+            if !space.name.is_local()
+                && !included.contains(&space.name)
+                && space.tombstone_space().exists()?
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn plan(&self, unit: &Unit) -> Result<Plan> {
@@ -142,7 +173,7 @@ impl Dumps<'_> {
 
         let header = dump.pattern(&PatternId::new(ErasedHeader::ID)?, &self.spool)?;
         let erased = Tombstones::from(dump.snapshot(&self.spool)?).erased;
-        for pattern in &space {
+        for pattern in space.readable() {
             let episodes = readable(pattern.map(|pattern| pattern.episodes))?;
             if episodes.iter().any(|episode| erased.contains(episode)) {
                 return Ok(true);

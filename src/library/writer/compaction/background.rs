@@ -102,6 +102,40 @@ impl WriterThread {
         self.compaction.schedule.reconsider();
     }
 
+    /// Starts a pass over the whole log soon, if that is damaged. Nothing may be lost.
+    pub fn compact_after_repair(&mut self) {
+        self.compaction.schedule.is_repaired = true;
+        self.compaction.schedule.reconsider();
+    }
+
+    /// Begins the pass for [`WriterThread::compact_after_repair`]. Returns whether it is needed.
+    fn start_after_repair(&mut self) -> Result<bool> {
+        let disk = lock(&self.disk);
+        let is_damaged = disk.has_known_damage() || !disk.log().known_gaps()?.is_empty();
+        let is_merging = disk.is_merging();
+        drop(disk);
+        if !is_damaged || !lock(&self.shared.spaces_with_losses).is_empty() {
+            self.compaction.schedule.is_repaired = false;
+            return Ok(false);
+        }
+
+        self.resume_pass(Origin::Background, span)?;
+        if is_merging {
+            self.compaction.schedule.reconsider();
+        } else if self.compaction.pass.is_none() {
+            // Ordinary passes need less space, and must go on.
+            if self
+                .check_space_for(self.live_size() + self.fetched_size())
+                .is_err()
+            {
+                return Ok(false);
+            }
+            let cut = lock(&self.disk).seal_files()?;
+            self.begin_pass(cut, Origin::Background, span())?;
+        }
+        Ok(true)
+    }
+
     /// Works off the backlog that short-lived processes have left.
     pub fn compact_at_shutdown(&mut self) {
         if self.failure.is_some() {
@@ -195,6 +229,9 @@ impl WriterThread {
 
         // A read-only store has no free space.
         if self.compaction.pass.is_some() || self.files.free().unwrap_or(0) == 0 {
+            return Ok(());
+        }
+        if self.compaction.schedule.is_repaired && self.start_after_repair()? {
             return Ok(());
         }
         // A gap may be the only sign that writes are lost, so only a repair may remove it.

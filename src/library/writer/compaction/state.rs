@@ -120,6 +120,8 @@ pub(super) struct Schedule {
     pub(super) paced_end: Position,
     /// A pass keeps no older records as history, because they include those of a dropped space.
     pub(super) history_start: Position,
+    /// Whether a repair has ended, so that a pass should drop the damaged records.
+    pub(super) is_repaired: bool,
     /// The size of the fetched states, if the last check has measured it.
     pub(super) fetched_bytes: u64,
     /// Their size when the last background pass began.
@@ -144,6 +146,7 @@ impl Default for Schedule {
             retry: None,
             paced_end: 0,
             history_start: 0,
+            is_repaired: false,
             fetched_bytes: 0,
             fetched_at_last_pass: 0,
             extra_slack: 0,

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use consilience_crdt::model::codec::key;
 use consilience_crdt::model::{EpisodeId, Key, Pattern, PatternId, SpaceName};
-use consilience_crdt::replica;
 
 use super::contents::read_sampled;
 use crate::storage::Detail;
@@ -22,16 +21,13 @@ impl Writer {
     pub(super) fn get_sampled(&self, space: &SpaceName, id: &PatternId) -> Result<Option<Pattern>> {
         let view = self.existing(space)?;
         let key = key(space.as_str(), id);
-        if view.lost.contains(&key) {
-            return Err(replica::Error::Lost(id.clone()).into());
-        }
-
-        self.scan(space, &view, || {
+        let read = || {
             let reader = self.reader();
             let excerpt = reader.pattern(view.number, &key, Detail::Sample)?;
             let read = |excerpt| read_sampled(&reader, view.number, space, excerpt);
             excerpt.map(read).transpose()
-        })
+        };
+        self.unless_lost(space, &view, id, || self.scan(space, &view, read))
     }
 
     /// For each query, returns those of its episodes that any of its patterns cites. A lost pattern

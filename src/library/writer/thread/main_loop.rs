@@ -1,13 +1,14 @@
 //! The main loop of the writer thread.
 //!
 //! Each iteration runs a group of jobs, advances pending merges, commits, and only then notifies
-//! listeners and callers. Compaction, tombstone expiry and the scrub run between groups.
+//! listeners and callers. Compaction, repairs, tombstone expiry and the scrub run between groups.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
 use super::job::Job;
+use super::mending::Repairs;
 use super::scrub::Scrub;
 use super::{Completion, WriterThread};
 use crate::storage::lock;
@@ -35,11 +36,15 @@ impl WriterThread {
         let mut sweep = Sweep::new(&self.index_source);
         let mut renewals = Renewals::new();
         let mut scrub = Scrub::new(&self);
+        let mut repairs = Repairs::default();
+        // Lost patterns need no job to be read again.
+        self.continue_repairs(&mut repairs);
         loop {
             let idle_time = sweep.time_left().min(self.renewal_time_left(&renewals));
             let idle_time = idle_time
                 .min(self.compaction_time_left())
-                .min(scrub.time_left());
+                .min(scrub.time_left())
+                .min(repairs.time_left());
             let is_merging = !self.merging_spaces.is_empty();
             let first = match next.take() {
                 Some(job) => Ok(job),
@@ -83,6 +88,7 @@ impl WriterThread {
                 }
             }
 
+            self.continue_repairs(&mut repairs);
             self.continue_sweep(&mut sweep);
             self.continue_scrub(&mut scrub);
             self.renew_in_background(&mut renewals);

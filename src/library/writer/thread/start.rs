@@ -116,6 +116,7 @@ impl WriterThread {
             restrictions: Mutex::default(),
             journal: Mutex::default(),
             spaces_with_losses: Mutex::default(),
+            has_unflagged_gap: AtomicBool::new(disk.has_unattributed_gap),
             erased: Mutex::default(),
             confirmed_time: AtomicU64::new(0),
             commits: Mutex::new(Some(0)),
@@ -132,6 +133,7 @@ impl WriterThread {
         });
 
         let needs_replay = disk.unindexed > 0 || disk.unchecked_spaces().next().is_some();
+        let has_gap = disk.has_unattributed_gap;
         let mut writer = Self {
             files,
             index_source,
@@ -156,7 +158,8 @@ impl WriterThread {
         };
 
         if writer.is_fast_path()
-            && (needs_replay && writer.open_without_trees().is_err()
+            && (has_gap
+                || needs_replay && writer.open_without_trees().is_err()
                 || writer.publish_spaces().is_err())
         {
             writer.index_source.delete_checkpoint();

@@ -7,7 +7,7 @@ use consilience_crdt::model::{
 };
 use consilience_crdt::replica::{RestoreActors, State};
 
-use super::{Writes, readable};
+use super::{Writes, readable, remainder};
 use crate::erasure::{self, ALL_PATTERNS, Erasure};
 use crate::platform::environment;
 use crate::storage::SpaceReplica;
@@ -191,7 +191,7 @@ impl WriterThread {
         let mut opinions = Vec::new();
         for (removal, at) in removals.iter() {
             let id = removal.pattern();
-            let Some(pattern) = readable(self.replica(space)?, id) else {
+            let Some(pattern) = remainder(self.replica(space)?, id) else {
                 continue;
             };
             let stamp = Stamp {

@@ -103,7 +103,7 @@ impl Removals<'_> {
 
         // Its id stays retired, so imports would retract a fact that has no other source.
         let id = pattern.id.to_string();
-        let rest = self.resolver.space().get(&id)?;
+        let rest = self.resolver.space().find(&id)?;
         let sources = restored_sources(pattern, rest.as_ref());
         if fact_key(pattern).is_some() && (!sources.is_empty() || rest.is_some()) {
             let write = plan.writes.entry(id.clone()).or_default();

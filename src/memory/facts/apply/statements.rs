@@ -320,7 +320,7 @@ impl Statements<'_> {
         let mut patterns = self.resolver.patterns_of(fact.id.as_str())?;
         if patterns.is_empty() && Kind::of(fact).is_none() {
             // The pattern of another program may have no text yet.
-            patterns.extend(self.resolver.space().get(&fact.id)?);
+            patterns.extend(self.resolver.space().find(&fact.id)?);
         }
         ensure(!patterns.is_empty(), "the fact was deleted concurrently")?;
         Ok(patterns)

@@ -334,7 +334,7 @@ impl Source {
     /// Like [`Source::author`], for a pattern id.
     pub(super) fn author_of(&self, id: &PatternId) -> Option<String> {
         let membership = &self.shared.as_ref()?.membership;
-        Some(membership.author(&self.memory.space().get(id).ok()??))
+        Some(membership.author(&self.memory.space().find(id).ok()??))
     }
 
     /// Prefixes the error of an operation on a shared memory with the memory's name. A rejection

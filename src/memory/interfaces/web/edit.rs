@@ -210,7 +210,7 @@ fn read_unchanged(
 ) -> Result<Option<Pattern>> {
     let pattern = match memory.get(id)? {
         Some(fact) => Some(Pattern::clone(&fact)),
-        None => memory.space().get(id)?,
+        None => memory.space().find(id)?,
     };
     ensure(
         seen.zip(pattern.as_ref())

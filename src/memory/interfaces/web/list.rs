@@ -288,7 +288,7 @@ fn list_entry(source: &Source, result: &SearchResult, query: &str) -> Value {
     let pattern = &result.pattern;
     let about = label(pattern);
     let text = statement(pattern);
-    let entity = space.get(entity_id(about)).ok().flatten();
+    let entity = space.find(entity_id(about)).ok().flatten();
     let row = json!({
         "space": space.name(),
         "pattern": pattern.id,

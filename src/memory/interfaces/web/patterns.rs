@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::api::{EXCERPT_CHARS, Memories, limited, seconds};
-use crate::error::Result;
+use crate::error::{Result, ensure};
 use crate::graph::pattern::Kind;
 use crate::interfaces::inspect::{
     RankedBelief, Writers, distinct_values, ranked_beliefs, value_json,
@@ -22,6 +22,9 @@ const PAGE_EPISODES: usize = 200;
 const CHANGE_EPISODES: usize = 20;
 /// The most nodes that are shown for one pattern.
 const MAX_NODES: usize = 64;
+/// The most embeddings that the page groups. The time is quadratic in the unrelated ones, and the
+/// grouping cannot be cancelled when the browser gives up.
+const EMBEDDINGS_MAX: usize = 200_000;
 
 /// A list on the patterns page.
 #[derive(Clone, Copy)]
@@ -46,10 +49,26 @@ pub struct PageRequest {
     pub offset: usize,
 }
 
+fn beliefs_of(space: &Space) -> Result<Vec<RankedBelief>> {
+    if space.len()? > EMBEDDINGS_MAX {
+        let patterns = space.snapshot()?;
+        let count = patterns
+            .values()
+            .filter(|each| each.embedding.is_some())
+            .count();
+        let why = format!(
+            "this page groups at most {EMBEDDINGS_MAX} patterns with an embedding, and the space \
+             has {count}: run `consilience beliefs`"
+        );
+        ensure(count <= EMBEDDINGS_MAX, why)?;
+    }
+    ranked_beliefs(space)
+}
+
 /// Whether a space has patterns, but none that an assistant or an import has written.
 pub fn has_only_patterns(space: &Space) -> Result<bool> {
     // The first pattern settles it for nearly every space with facts.
-    match space.iter().next().transpose()? {
+    match space.readable().next().transpose()? {
         Some(first) if Kind::of(&first).is_none() => {
             let ids = space.inspect().ids()?;
             Ok(ids.iter().all(|id| Kind::of_id(id.as_str()).is_none()))
@@ -116,7 +135,7 @@ impl Memories {
 
         Ok(match list {
             List::Beliefs => {
-                let mut beliefs = ranked_beliefs(&space)?;
+                let mut beliefs = beliefs_of(&space)?;
                 let part = id.to_lowercase();
                 beliefs.retain(|belief| {
                     part.is_empty() || belief.members.iter().any(|member| contains(member, &part))
@@ -129,7 +148,7 @@ impl Memories {
                 let has_pattern = |belief: &RankedBelief| {
                     belief.members.iter().any(|member| member.id.as_str() == id)
                 };
-                let belief = ranked_beliefs(&space)?.into_iter().find(has_pattern);
+                let belief = beliefs_of(&space)?.into_iter().find(has_pattern);
                 belief.map(|belief| {
                     page(belief.members.iter(), *offset, PAGE_ROWS, |member| {
                         pattern_row(member, &writers)

@@ -357,7 +357,7 @@ impl<'a> Entry<'a> {
 
     /// Reads the pattern. Returns `None` if it is damaged, or has just been removed.
     pub fn read(self) -> Result<Option<Arc<Pattern>>> {
-        match self.table.space.get(self.id()) {
+        match self.table.space.find(self.id()) {
             Err(error) if error.kind() == ErrorKind::Damaged => Ok(None),
             pattern => Ok(pattern?.map(Arc::new)),
         }

@@ -25,7 +25,7 @@ pub fn read(store: &Store) -> Result<Vec<Location>> {
         .filter(|id| id.as_str().starts_with(PREFIX))
         .take(OFFERS_MAX)
     {
-        let pattern = space.get(id)?;
+        let pattern = space.find(id)?;
         offers.extend(pattern.and_then(|pattern| Location::from_others(text(&pattern)).ok()));
     }
     Ok(offers)

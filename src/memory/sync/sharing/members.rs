@@ -80,7 +80,7 @@ impl Membership {
             return Ok(Self::default());
         };
 
-        let records = space.iter().take(RECORDS_MAX).try_collect()?;
+        let records = space.readable().take(RECORDS_MAX).try_collect()?;
         Ok(Self::among(records, user))
     }
 
@@ -247,7 +247,7 @@ fn machine_id(member: &Identity, personal_replica: &str) -> String {
 pub fn register(store: &Store, member: &Identity, personal_replica: Option<&str>) -> Result<()> {
     let space = store.cluster().settings()?;
     let id = format!("{MACHINE}{}", store.status_without_roots()?.replica);
-    let stored = space.get(&id)?;
+    let stored = space.find(&id)?;
     let stored: Option<Machine> =
         stored.and_then(|stored| serde_json::from_str(text(&stored)).ok());
 
@@ -266,7 +266,7 @@ pub fn register(store: &Store, member: &Identity, personal_replica: Option<&str>
 
     // A removal is recorded under the new key. Whoever can see their own has been invited again.
     let removal = format!("{REMOVED}{}", member.id);
-    if space.get(&removal)?.is_some() {
+    if space.find(&removal)?.is_some() {
         space.remove(&removal)?;
     }
     Ok(())

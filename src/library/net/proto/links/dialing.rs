@@ -39,11 +39,16 @@ const REPLICA_DIALS_MAX: u32 = 6;
 /// The steps of the backoff that probes skip, so that the first one follows after about 2 seconds.
 const FIRST_PROBE_STEP: u32 = 2;
 
+/// The most links and dials that a damaged node has to the peers that it has yet to hear.
+const UNHEARD_LINKS_MAX: usize = 24;
+
 /// The peer that accepted the connection, or why each address failed.
 pub type DialResult = Result<PeerId, Vec<Attempt>>;
 
 pub struct Dialer {
     pub configured: Configured,
+    /// See [`Input::Heard`](crate::net::proto::Input::Heard).
+    pub heard: Option<BTreeSet<PeerId>>,
     /// Configured and discovered addresses. A node that answers at one becomes a peer.
     entry_points: BTreeMap<Multiaddr, Redial>,
     /// The configured addresses that have led to a node that does not listen on them.
@@ -86,6 +91,7 @@ impl Dialer {
             .collect();
         Self {
             configured,
+            heard: None,
             entry_points,
             indirect: BTreeSet::new(),
             fallbacks: Vec::new(),
@@ -439,7 +445,37 @@ impl Dialer {
             }
         }
 
+        self.dial_unheard(cluster, cx);
         self.rebalance(cluster, cx);
+    }
+
+    fn is_unheard(&self, id: &PeerId) -> bool {
+        matches!(&self.heard, Some(heard) if !heard.contains(id))
+    }
+
+    /// Dials the nodes that may have lost data of this one. All of them become known peers.
+    fn dial_unheard(&mut self, cluster: &mut Cluster, cx: &mut Context) {
+        if self.heard.is_none() {
+            return;
+        }
+        let nodes = cluster.overlay_nodes(cx.now);
+        let unheard: Vec<_> = nodes
+            .map(|node| node.id)
+            .filter(|id| self.is_unheard(id))
+            .collect();
+        let is_busy = |cluster: &Cluster, id| {
+            let peer = cluster.node(id).peer;
+            peer.is_connected() || peer.redial.is_dialing()
+        };
+        let mut busy = unheard.iter().filter(|id| is_busy(cluster, **id)).count();
+        for id in unheard {
+            let addresses = cluster.node(id).own_addresses().to_vec();
+            cluster.peers.add_addresses(id, addresses, cx);
+            if busy < UNHEARD_LINKS_MAX && !is_busy(cluster, id) {
+                self.dial_peer(id, cluster, cx);
+                busy += usize::from(is_busy(cluster, id));
+            }
+        }
     }
 
     fn rebalance(&mut self, cluster: &mut Cluster, cx: &mut Context) {
@@ -473,7 +509,8 @@ impl Dialer {
             cluster.peers.add_addresses(ids[&key], addresses, cx);
             self.dial_peer(ids[&key], cluster, cx);
         }
-        for id in plan.close.iter().filter_map(|key| ids.get(key)) {
+        let surplus = plan.close.iter().filter_map(|key| ids.get(key));
+        for id in surplus.filter(|id| !self.is_unheard(id)) {
             tracing::debug!(peer = %id, "pruning a surplus link");
             cluster.peers.send(*id, ControlMessage::Prune, cx);
             mark_pruned(id, cluster, now.instant);

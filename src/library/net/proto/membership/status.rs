@@ -209,6 +209,14 @@ pub fn has_pulled_all(cluster: &Cluster, spaces: &Spaces, now: Now) -> bool {
     has_pulled
 }
 
+/// Whether this node has pulled all that a neighbor offers and this node replicates.
+pub fn has_pulled_from(id: &PeerId, cluster: &Cluster, spaces: &Spaces) -> bool {
+    let Some(session) = spaces.session(id).filter(|_| cluster.peers.is_linked(id)) else {
+        return false;
+    };
+    !spaces.has_unseen_spaces(id) && session.pending().all(|(_, progress)| progress.was_pulled())
+}
+
 /// Records which writes each neighbor has, and logs those that have caught up or fallen behind.
 pub fn update(cluster: &mut Cluster, spaces: &Spaces, now: Now) {
     let states: Vec<_> = cluster

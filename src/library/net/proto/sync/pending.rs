@@ -14,8 +14,6 @@ pub enum Obstacle {
     OwnDamage,
     /// The log of the neighbor is damaged.
     PeerDamage,
-    /// A pattern of the neighbor is too large for a catch-up.
-    OversizedPattern,
 }
 
 /// An obstacle that lasts until an operator removes it, or a repair ends.

@@ -148,9 +148,6 @@ impl Session {
             Obstacle::PeerDamage => {
                 "its log is damaged, so its changes are refused: run `consilience repair` there"
             }
-            Obstacle::OversizedPattern => {
-                "it has a pattern that is too large for a catch-up: load a dump of that node"
-            }
         })
     }
 
@@ -370,11 +367,10 @@ impl Session {
                         return pending.next_pull().is_none();
                     }
                 }
-                Outcome::Quarantined | Outcome::PeerQuarantined | Outcome::TooLarge => {
+                Outcome::Quarantined | Outcome::PeerQuarantined => {
                     let obstacle = match outcome {
                         Outcome::Quarantined => Obstacle::OwnDamage,
-                        Outcome::PeerQuarantined => Obstacle::PeerDamage,
-                        _ => Obstacle::OversizedPattern,
+                        _ => Obstacle::PeerDamage,
                     };
                     let pulls = pending.stall.map_or(0, |earlier| earlier.pulls) + 1;
                     pending.stall = Some(Stall {
@@ -386,9 +382,7 @@ impl Session {
                     pending.pull_by(retry);
                     if obstacle == Obstacle::OwnDamage {
                         pending.progress.pulled(started, false);
-                    }
-                    // Refusing a flagged peer is cheap, but the other pulls are catch-ups.
-                    if obstacle != Obstacle::PeerDamage {
+                        // Refusing a flagged peer is cheap, but these pulls are catch-ups.
                         pending.blocked_until = Some(retry);
                     }
                     return false;

@@ -353,8 +353,8 @@ impl Spaces {
         }
     }
 
-    /// Explains what keeps spaces from syncing with a neighbor: the limit on spaces, an oversized
-    /// pattern or a damaged log.
+    /// Explains what keeps spaces from syncing with a neighbor: the limit on spaces, or a damaged
+    /// log.
     pub fn problem(&self, node: &KnownNode<'_>) -> Option<String> {
         let stall = || Some(self.session(&node.id)?.stall_problem()?.into());
         self.limit_problem(node).or_else(stall)

@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 
 use super::*;
 use crate::net::proto::wire::{Availability, BATCH_SPACES_MAX, Offer};
-use crate::net::transport::batch::BATCH_TIME;
 use crate::net::transport::channel::{ROWS_MAX, receive_frame};
+use crate::net::transport::outbound::batch::BATCH_TIME;
 
 const LIMIT: Duration = Duration::from_secs(60);
 

@@ -163,7 +163,7 @@ impl ImportLedger {
             for pattern in tombstones
                 .iter()
                 .chain([space])
-                .filter_map(|space| space.get(id.as_ref()).ok()?)
+                .filter_map(|space| space.find(id.as_ref()).ok()?)
             {
                 paths.extend(
                     import_episodes(&pattern).filter_map(|episode| files.get(episode.tag?)),

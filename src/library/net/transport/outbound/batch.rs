@@ -12,17 +12,17 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use consilience_crdt::model::SpaceName;
 use consilience_crdt::model::codec::{FRAME_MAX, encode};
-use consilience_crdt::model::{Digest, SpaceName};
-use consilience_crdt::replica::{Client, Next, Outcome, Request, Response, Verified};
+use consilience_crdt::replica::{Client, Next, Request, Response, Verified};
 use itertools::Itertools;
 use libp2p::PeerId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::channel::Fault;
-use super::trace::PullTrace;
 use crate::net::proto::wire::{BATCH_BYTES, BATCH_SPACES_MAX, response_size};
 use crate::net::proto::{PullResult, Pulled};
+use crate::net::transport::channel::Fault;
+use crate::net::transport::trace::PullTrace;
 use crate::process::Arrivals;
 use crate::writer::SpaceReplica;
 
@@ -76,8 +76,6 @@ pub struct Pull {
     pub next: Next,
     /// Whether the replica has lost patterns, which a later pull may restore.
     pub is_damaged: bool,
-    /// The id of that loss, once the peer has sent all that it has of it.
-    pub heard_loss: Option<Digest>,
     pub trace: PullTrace,
     received_bytes: usize,
 }
@@ -95,7 +93,6 @@ impl Pull {
             next: trace.span().in_scope(|| client.pull(replica))?,
             client,
             is_damaged: false,
-            heard_loss: None,
             trace,
             received_bytes: 0,
         })
@@ -151,10 +148,6 @@ impl Pull {
             };
         }
         self.is_damaged = !replica.lost().is_empty();
-        // A peer that lacks some of this node's events may not have been able to restore a pattern.
-        if let Next::Done(Outcome::UpToDate { has_all: true } | Outcome::Quarantined) = self.next {
-            self.heard_loss = replica.loss_id();
-        }
         Ok(())
     }
 
@@ -181,6 +174,8 @@ pub struct Batch {
     results: Vec<(SpaceName, PullResult)>,
     /// The time since the last report that was spent waiting for the peer to report differences.
     pub comparing: Duration,
+    /// Whether the state machine expects the results.
+    pub is_reported: bool,
 }
 
 impl Batch {
@@ -194,6 +189,7 @@ impl Batch {
             ready: VecDeque::new(),
             results: Vec::new(),
             comparing: Duration::ZERO,
+            is_reported: true,
         }
     }
 
@@ -289,7 +285,7 @@ impl Batch {
 
     /// Returns the results since the last call, if there are any.
     pub fn take_report(&mut self, peer: PeerId) -> Option<Pulled> {
-        (!self.results.is_empty()).then(|| Pulled {
+        (self.is_reported && !self.results.is_empty()).then(|| Pulled {
             peer,
             started: self.started,
             comparing: take(&mut self.comparing),

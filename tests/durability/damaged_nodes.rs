@@ -15,9 +15,9 @@
 //! if a peer had everything.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::fs::{self, File};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use consilience::exchange::Exchanger;
 use consilience::testing::{self, finish_erasures};
@@ -29,7 +29,7 @@ use itertools::{Itertools, iproduct};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::support::files::{delete_path, log_files, use_small_log_files};
+use crate::support::files::{delete_path, log_files, paths_in, use_small_log_files};
 use crate::support::{has_default_seeds, pattern, seeds};
 
 const SPACE: &str = "notes";
@@ -125,7 +125,7 @@ impl Cluster {
             nodes: (0..random.pick(&[2, 3, 3, 4])).map(node).collect(),
             has_folder: random.percent(40),
             placed_elsewhere: random.percent(30).then(|| Store::in_memory().unwrap()),
-            is_hasty: random.percent(35),
+            is_hasty: seed.is_multiple_of(3),
             is_restorable: false,
             random,
             has_accepted_early: false,
@@ -220,6 +220,9 @@ impl Cluster {
         if self.nodes[node].is_healthy {
             result.unwrap();
             self.removed_on_healthy.insert(item.clone());
+        } else if self.nodes[node].has_losses() {
+            // No peer has this removal, and a compaction adds it to the doubtful events.
+            self.is_restorable = false;
         }
         self.removed.insert(item);
     }
@@ -312,6 +315,9 @@ impl Cluster {
             .flat_map(|node| node.items.clone())
             .collect();
         self.known_erased = self.find_known_erased(number);
+        if self.random.percent(40) && self.nodes[number].has_losses() {
+            self.accept(number);
+        }
     }
 
     fn find_known_erased(&self, damaged: usize) -> Items {
@@ -339,6 +345,7 @@ impl Cluster {
         let losses = maintenance.losses().unwrap();
         let has_heard = |space| losses.has_heard_folder(space, None);
         if self.has_folder && !spaces.iter().all(has_heard) {
+            println!("{node} has not heard the folder about all of {spaces:?}");
             return false;
         }
 
@@ -432,6 +439,24 @@ impl Cluster {
         }
     }
 
+    /// Takes the way out if the folder is unheard. The snapshot that answered the request may have
+    /// been out of date, so the node asks again. If no node can answer, the folder is given up.
+    fn accept_after_asking_again(&mut self, node: usize) -> bool {
+        if self.nodes.iter().all(Node::has_losses) {
+            self.has_folder = false;
+            self.has_accepted_early = true;
+        } else {
+            let earlier = SystemTime::now() - Duration::from_mins(11);
+            let folder = self.root.path().join("folder");
+            for path in paths_in(&folder) {
+                let file = File::open(folder.join(path)).unwrap();
+                file.set_modified(earlier).unwrap();
+            }
+            self.sync_all();
+        }
+        self.accept(node)
+    }
+
     /// Follows the runbook on one damaged node after another, and checks the result.
     fn finish(&mut self) {
         if self.random.percent(60) {
@@ -447,7 +472,7 @@ impl Cluster {
         }
         while let Some(node) = self.nodes.iter().position(Node::has_losses) {
             assert!(
-                self.accept(node),
+                self.accept(node) || self.accept_after_asking_again(node),
                 "{node} is refused although all have answered"
             );
             self.check(node);
@@ -467,17 +492,27 @@ impl Cluster {
     }
 }
 
+/// Returns how often the history has reached each case.
+fn run_history(seed: u64) -> BTreeMap<&'static str, usize> {
+    let mut cluster = Cluster::new(seed);
+    let losses = cluster.random.pick(&[1, 1, 2]);
+    for step in 0..STEPS {
+        cluster.step(step >= QUIET_STEPS && cluster.losses < losses);
+    }
+    cluster.finish();
+    cluster.counts
+}
+
+#[test]
+fn a_node_that_cannot_write_a_snapshot_asks_the_folder_again() {
+    run_history(5156);
+}
+
 #[test]
 fn a_damaged_node_changes_no_healthy_one() {
     let mut counts = BTreeMap::<_, usize>::new();
     for seed in seeds(12, 1_000) {
-        let mut cluster = Cluster::new(seed);
-        let losses = cluster.random.pick(&[1, 1, 2]);
-        for step in 0..STEPS {
-            cluster.step(step >= QUIET_STEPS && cluster.losses < losses);
-        }
-        cluster.finish();
-        for (what, count) in cluster.counts {
+        for (what, count) in run_history(seed) {
             *counts.entry(what).or_default() += count;
         }
     }

@@ -274,6 +274,8 @@ pub fn exchange<S: ExchangeIo>(
     };
 
     let written = folder.update();
+    // A damaged node must be able to ask again, although it cannot write a snapshot.
+    folder.withdraw_answered_request();
     *files = folder.files.into_iter().map(|listed| listed.file).collect();
     Ok(ExchangeStats {
         written: written?,
@@ -742,6 +744,22 @@ impl<S: ExchangeIo> Folder<'_, S> {
             .all(|listed| self.own.rows.includes(&listed.until))
     }
 
+    /// Deletes this node's request once it is answered and `REQUEST_TIMEOUT` has passed, which lets
+    /// the node ask again.
+    fn withdraw_answered_request(&mut self) {
+        let is_answered = |listed: &Listed<S::File>| {
+            let file = &listed.file;
+            file.is_request()
+                && self.is_own(file)
+                && file.age > REQUEST_TIMEOUT
+                && !self.is_live(listed)
+        };
+        if let Some(at) = self.files.iter().position(is_answered) {
+            let request = self.files.remove(at);
+            self.io.delete(&request.file);
+        }
+    }
+
     /// Deletes superseded files, subject to `RETENTION` and `RETAINED_FILES_MAX`.
     fn delete_unneeded(&mut self) {
         let (live, mut replaced): (Vec<_>, Vec<_>) =
@@ -760,8 +778,7 @@ impl<S: ExchangeIo> Folder<'_, S> {
                 return file.node.is_some() && file.age > RETENTION;
             }
             if file.is_request() {
-                // Otherwise this node could ask again at once.
-                return file.age > REQUEST_TIMEOUT;
+                return false;
             }
             let mut others = self
                 .files

@@ -189,6 +189,7 @@ fn the_commands_report_a_lost_pattern_and_still_change_it() {
     let listed = run(&store, &["ls", "--match", "text"]);
     assert!(!listed.status.success() && String::from_utf8_lossy(&listed.stdout).contains("intact"));
     assert!(stderr(&store, &["get", "cited"]).contains("damaged"));
+    assert!(fails(&store, 1, &["search", "intact"]).contains("consilience repair"));
     ok(&store, &["cite", "cited", "ep-1"]);
     write(&store, "cited");
     ok(&store, &["remove", "removed"]);

@@ -236,6 +236,7 @@ pub fn similar(options: &Similar, cli: &Cli) -> Result<()> {
         row
     });
     cli.rows("pattern similarity label episode_count=episodes", rows)?;
+    space.check_complete()?;
 
     let mut other_dimensions = space.inspect().dimensions()?;
     other_dimensions.remove(&dimensions);
@@ -277,6 +278,7 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
             })
         })?)
     });
+    let completeness = reader.read(|source| Ok(source.memory.space().check_complete()?));
     for problem in reader.problems() {
         say!("warning: {problem}");
     }
@@ -330,6 +332,7 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
         fields.push_str(" note");
     }
     cli.rows(&fields, rows)?;
+    completeness?;
 
     let mut suffix = filters.empty_result_suffix().to_owned();
     let lacks_model = |models: ModelDirectory| matches!(models.installed(), Ok(None));

@@ -274,6 +274,8 @@ mod tests {
         for _ in 0..ROTATIONS_MAX {
             key = key.rotated("dave").unwrap();
         }
-        assert_eq!(key.rotated("dave").unwrap_err().kind(), ErrorKind::Invalid);
+        let error = key.rotated("dave").unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Invalid);
+        assert!(error.to_string().contains("100 times"), "{error}");
     }
 }

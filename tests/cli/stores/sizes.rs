@@ -4,9 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use consilience::Store;
+use consilience_memory::sharing::SharedMemories;
 use itertools::Itertools;
 
-use crate::{consilience, json, ok};
+use crate::{consilience, fails, json, ok};
 
 /// Loads a file with 400 MB of memory, and returns the message if that fails.
 fn load(folder: &Path, content: &str) -> Result<(), String> {
@@ -91,4 +93,38 @@ fn rows_and_arrays_that_would_exhaust_memory_are_refused() {
     let array = format!(r#"{{"pattern":"p","text":"t","metadata":{{"k":[{items}0]}}}}"#);
     let message = load(folder.path(), &array).unwrap_err();
     assert!(message.contains("more than 1048576 items"), "{message}");
+}
+
+#[test]
+fn a_remote_past_the_limit_is_refused_before_anything_is_uploaded() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    ok(&store, &["observe", "pattern", "episode"]);
+    for number in 1..=9 {
+        let remote = folder.path().join(number.to_string());
+        fs::create_dir(&remote).unwrap();
+        let add = ["remote", "add", "--yes", remote.to_str().unwrap()];
+        if number <= 8 {
+            ok(&store, &add);
+        } else {
+            let message = fails(&store, 1, &add);
+            assert!(message.contains("at most 8 remotes"), "{message}");
+        }
+        assert_eq!(fs::read_dir(remote).unwrap().next().is_some(), number <= 8);
+    }
+}
+
+#[test]
+#[ignore = "slow, but part of .ci/run"]
+fn a_shared_memory_past_the_limit_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Store::open(folder.path()).unwrap();
+    let memories = SharedMemories::new(&store, folder.path());
+    let create = |number: usize| memories.create(&format!("team-{number}"), Some("member"));
+    for number in 1..=32 {
+        create(number).unwrap();
+    }
+    let message = create(33).err().unwrap().to_string();
+    assert!(message.contains("at most 32 shared memories"), "{message}");
+    assert_eq!(memories.list().unwrap().len(), 32);
 }

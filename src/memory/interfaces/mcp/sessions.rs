@@ -95,3 +95,27 @@ impl Activity {
         Arc::strong_count(&self.guard.0) == 1
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_session_past_the_limit_ends_an_idle_one() {
+        let sessions = Sessions::new();
+        let mut ids = Vec::new();
+        let mut guards = Vec::new();
+        for number in 0..=MAX_SESSIONS {
+            assert_eq!(sessions.manager.sessions.read().await.len(), number);
+            sessions.make_room().await;
+            let (id, transport) = sessions.manager.create_session().await.unwrap();
+            let guard = sessions.touch(&id).await.filter(|_| number != 1);
+            guards.push((guard, transport));
+            ids.push(id);
+        }
+
+        let open = sessions.manager.sessions.read().await;
+        assert_eq!(open.len(), MAX_SESSIONS);
+        assert!(!open.contains_key(&ids[1]), "only this session was idle");
+    }
+}

@@ -124,6 +124,9 @@ mod tests {
 
     #[test]
     fn a_tree_that_would_fill_the_disk_is_refused() {
-        assert!(Tree::parse("100644 blob a 9000000000\ta-b\n").is_err());
+        let parse = |size| Tree::parse(&format!("100644 blob a {size}\ta-b\n"));
+        assert!(parse(BYTES_MAX).is_ok());
+        let message = parse(BYTES_MAX + 1).err().unwrap().to_string();
+        assert!(message.contains(&BYTES_MAX.to_string()), "{message}");
     }
 }

@@ -310,12 +310,15 @@ impl Run<'_> {
             return;
         }
         store.maintenance().repair().unwrap();
-        let damaged = store;
-        for store in [damaged, &self.healthy.clone()] {
+        let (damaged, healthy) = (store, &self.healthy.clone());
+        for (store, other) in [(damaged, healthy), (healthy, damaged)] {
             self.sync(damaged);
             if self.case.transport == Transport::Folder {
                 // The stores were connected once, but now only share the folder.
                 delete_path(&store.directory().unwrap().join("peers.json"));
+            } else {
+                // Each store asks for what it lacks. The sync fails while changes are refused.
+                sync(store, other, self.root, Transport::Network).ok();
             }
             for (space, _) in store.maintenance().repair().unwrap().lost {
                 store.maintenance().accept_loss(space).unwrap();

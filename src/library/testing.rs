@@ -33,7 +33,7 @@ pub fn pull(to: &Store, from: &Store, space: &SpaceName, responses_max: usize) -
 }
 
 /// Pulls a space from the known peer with this id, and records its answer about any lost data, as
-/// the network does. A peer that lacks the space answers too.
+/// the network does. A peer without the space answers too.
 pub fn pull_from_peer(to: &Store, from: &Store, space: &SpaceName, id: &str) -> Result<Outcome> {
     let (mut outcome, mut link) = Link::default().pull(to, from, space, usize::MAX)?;
     if let Outcome::Merging { .. } = outcome {

@@ -3,7 +3,7 @@
 //!
 //! Two to four real stores write, remove, erase, compact, pull, share a folder and load old
 //! backups. An item is an episode that is written once. A node is **healthy** if its files were
-//! never damaged. A further peer may lack the space. An operator tries to accept a loss at any
+//! never damaged. One peer may not have the space. An operator tries to accept a loss at any
 //! time. Unless a peer was forgotten for that:
 //!
 //! - no healthy node loses an item that nobody has removed;
@@ -244,7 +244,7 @@ impl Cluster {
         self.count("loads");
     }
 
-    /// The peer that lacks the space has the number after those of the nodes.
+    /// The peer without the space has the number after those of the nodes.
     fn peers_of(&self, node: usize) -> Vec<usize> {
         let count = self.nodes.len() + usize::from(self.placed_elsewhere.is_some());
         (0..count).filter(|peer| *peer != node).collect()

@@ -310,14 +310,15 @@ impl Run<'_> {
             return;
         }
         store.maintenance().repair().unwrap();
-        let (damaged, healthy) = (store, &self.healthy.clone());
+        let damaged = store;
+        let healthy = &self.healthy.clone();
         for (store, other) in [(damaged, healthy), (healthy, damaged)] {
             self.sync(damaged);
             if self.case.transport == Transport::Folder {
                 // The stores were connected once, but now only share the folder.
                 delete_path(&store.directory().unwrap().join("peers.json"));
             } else {
-                // Each store asks for what it lacks. The sync fails while changes are refused.
+                // Each store asks for its lost data. The sync fails while changes are refused.
                 sync(store, other, self.root, Transport::Network).ok();
             }
             for (space, _) in store.maintenance().repair().unwrap().lost {

@@ -47,7 +47,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Reads the log from position `from`, and returns a batch of encoded events that are not
     /// included in `versions`, with the position at which to continue.
     ///
-    /// Unlike [`Replica::events_since`], this accepts a log that lacks some of those events. It
+    /// Unlike [`Replica::events_since`], this accepts a log without some of those events. It
     /// skips damaged records, so the batch is empty only at the end of the log.
     pub fn logged_events(
         &self,

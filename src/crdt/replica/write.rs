@@ -194,7 +194,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// Turns a planned change into one or more events and records them. No removal precedes an
-    /// addition, so a peer that has only the first events lacks no data.
+    /// addition, so a peer that has only the first events loses no data.
     pub fn write_plan(
         &mut self,
         id: &PatternId,

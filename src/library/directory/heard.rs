@@ -105,7 +105,7 @@ impl Heard {
     /// Returns whether anything has changed.
     fn insert(&mut self, source: &Source, space: &str, loss: &LossId) -> bool {
         let asked = self.asked.entry(space.into()).or_default();
-        // What was restored can be lost again, and then needs new answers.
+        // A restored pattern can be lost again, and then needs new answers.
         let current = BTreeSet::from_iter(loss.iter());
         let count = asked.len();
         asked.retain(|part, _| current.contains(part));

@@ -72,7 +72,7 @@ impl Repairs {
                 }
                 has_pulled_members || has_heard_all(&space, &loss.id, state, directory, now)
             } else if !loss.concerns_others {
-                // The space has no events, so a peer that lacks it has all of them.
+                // The space has no events, so even a peer without it is up to date.
                 has_pulled_members
             } else if space == list {
                 // This node writes its unsent decisions and requests again from its other files.
@@ -93,11 +93,11 @@ impl Repairs {
 
         // Only the offers of such a peer can tell what it has.
         for peer in transport.inquire() {
-            let mut lacked = losses.clone();
-            lacked.retain(|(space, _)| {
+            let mut absent = losses.clone();
+            absent.retain(|(space, _)| {
                 *space != unknown_spaces() && state.is_replica(&peer, space) == Some(false)
             });
-            Heard::record(directory, &Source::OtherPeer(peer.to_string()), &lacked);
+            Heard::record(directory, &Source::OtherPeer(peer.to_string()), &absent);
         }
 
         let heard = Heard::read(directory);

@@ -234,7 +234,7 @@ impl Writer {
         self.unless_lost(space, &view, id, || self.read(space, &view, read, check))
     }
 
-    /// Runs `read` for a pattern, unless that lacks contents. Reports any damage that it meets.
+    /// Runs `read` for a pattern, unless its contents are missing. Reports any damage found.
     fn unless_lost<T>(
         &self,
         space: &SpaceName,

@@ -5,11 +5,11 @@
 //! Readers, listeners and callers learn of a change only after its commit. After a failed commit,
 //! the replicas are reopened from the durable state.
 
+mod auto_repair;
 pub(super) mod index_source;
 pub(super) mod job;
 pub(super) mod latencies;
 mod main_loop;
-mod mending;
 mod repairs;
 mod rollback;
 mod scrub;

@@ -20,7 +20,8 @@ pub fn check_width(content: &[u8], delimiter: u8) -> Result<(), String> {
     let mut row = 1;
     let mut cells = 1;
     // A quote opens a cell only at its start. Two in a row close it, and open it again.
-    let (mut is_quoted, mut may_open) = (false, true);
+    let mut is_quoted = false;
+    let mut may_open = true;
     let content = content.strip_prefix(BYTE_ORDER_MARK).unwrap_or(content);
     for (at, &byte) in content.iter().enumerate() {
         match byte {

@@ -67,17 +67,17 @@ pub struct Client {
     /// The [generation](crate::replica::Storage::generation) of the replica that this client pulls
     /// into.
     generation: Option<u32>,
-    /// What was lost when the last round of requests for it began. Later losses were not asked for.
+    /// The loss at the start of the last round of restore requests, which cover no later loss.
     asked: Option<LossId>,
     answer: Option<Answer>,
 }
 
-/// Says that a peer has nothing more of what a replica has lost.
+/// Confirms that a peer has sent all that it has of the lost data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Answer {
-    /// The [`Replica::loss_id`](crate::replica::Replica::loss_id) of what remains lost.
+    /// The [`Replica::loss_id`](crate::replica::Replica::loss_id) of the remaining loss.
     pub loss: LossId,
-    /// Whether the peer's log is damaged too, so that it may have lost what it gave to others.
+    /// Whether the peer's log is damaged too, so that it may have lost data that it sent to others.
     pub is_peer_damaged: bool,
 }
 

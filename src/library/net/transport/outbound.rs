@@ -249,7 +249,7 @@ impl Puller {
             blocked_until: Instant::now() + back_off(repetitions, 0),
         });
 
-        let mut lacked = Vec::new();
+        let mut absent = Vec::new();
         let mut to_pull = Vec::new();
         let mut rest = unheard.as_slice();
         while !rest.is_empty() {
@@ -262,14 +262,14 @@ impl Puller {
             for ((space, loss), holding) in rest.iter().zip(&holdings) {
                 let is_scheduled = is_new && shared.offered.borrow().spaces().contains_key(space);
                 match holding {
-                    Holding::Nothing => lacked.push((space.clone(), loss.clone())),
+                    Holding::Nothing => absent.push((space.clone(), loss.clone())),
                     Holding::Offered if !is_scheduled => to_pull.push(space.clone()),
                     Holding::Offered | Holding::Withheld => {}
                 }
             }
             rest = &rest[holdings.len()..];
         }
-        self.record_heard(Source::OtherPeer(peer.clone()), lacked)
+        self.record_heard(Source::OtherPeer(peer.clone()), absent)
             .await;
 
         // Scheduled pulls wait behind these, so the other spaces are left to the next inquiry.

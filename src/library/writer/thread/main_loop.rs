@@ -7,8 +7,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
+use super::auto_repair::Repairs;
 use super::job::Job;
-use super::mending::Repairs;
 use super::scrub::Scrub;
 use super::{Completion, WriterThread};
 use crate::storage::lock;

@@ -1,4 +1,4 @@
-//! Carries a repair through without an operator. Peers, folders and backups do the restoring.
+//! Completes a repair without an operator. The data comes from peers, folders and backups.
 //!
 //! 1. After any damage, a **sweep** reads all patterns, and marks the unreadable ones as lost.
 //! 2. While patterns are lost, they are read again from time to time.

@@ -61,8 +61,12 @@ fn start(store: &Path) -> Option<i32> {
 fn a_damaged_index_is_rebuilt_by_the_second_start() {
     if let Some(store) = child::input() {
         std::panic::set_hook(Box::new(|_| process::exit(PANICKED)));
-        let is_whole = read_all(store.as_ref()) == Ok(EPISODES * PATTERNS);
-        process::exit(i32::from(!is_whole));
+        let read = read_all(store.as_ref());
+        if read != Ok(EPISODES * PATTERNS) {
+            eprintln!("the store is not whole: {read:?}");
+            process::exit(1);
+        }
+        process::exit(0);
     }
 
     let panics = seeds(4, 50)

@@ -1,8 +1,9 @@
 //! The index implementation on sled 0.34.
 //!
-//! sled loses data on power loss, and panics on some damaged files. Both are tolerable here: every
-//! row carries a checksum, and a database that panics or fails to open is deleted and rebuilt from
-//! the log. If the panic aborts the program, that happens at its next start.
+//! sled loses data on power loss, skips some damage, and panics on some. All that is tolerable
+//! here: rows and new segments (`segments.rs`) have checksums, and a database that panics or fails
+//! to open is deleted and rebuilt from the log. If the panic aborts the program, that happens at
+//! its next start.
 //!
 //! sled's file keeps the bytes of removed rows, hardly ever shrinks, and cannot be moved while it
 //! is open. So the index has **generations**, each a database in a numbered directory. A
@@ -15,6 +16,7 @@
 mod database;
 pub(in crate::storage) mod generation;
 mod parts;
+mod segments;
 pub(in crate::storage) mod successor;
 mod table;
 #[cfg(test)]

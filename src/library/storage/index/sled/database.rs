@@ -65,6 +65,11 @@ impl Database {
         })
     }
 
+    /// The position up to which sled has written its log.
+    pub fn log_end(&self) -> sled::Lsn {
+        self.db.context.pagecache.log.stable_offset() + 1
+    }
+
     /// Fails if sled has failed, which can happen in the background and is permanent.
     pub fn check(&self) -> io::Result<()> {
         match self.unrecorded_error.get() {
@@ -111,6 +116,14 @@ impl Drop for Watchdog {
     }
 }
 
+/// The error for a database that is open already.
+pub fn locked() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::WouldBlock,
+        "another process has the store open",
+    )
+}
+
 /// Recognizes the error codes of a lock conflict on Unix and on Windows.
 fn is_lock_conflict(message: &str) -> bool {
     message.contains("could not acquire lock")
@@ -122,12 +135,7 @@ fn guard<T>(panics: &PanicGuard, run: impl FnOnce() -> sled::Result<T>) -> io::R
     match panics.run(run) {
         Some(Ok(result)) => Ok(result),
         // sled reports a locked database only in the text of its error.
-        Some(Err(sled::Error::Io(error))) if is_lock_conflict(&error.to_string()) => {
-            Err(io::Error::new(
-                io::ErrorKind::WouldBlock,
-                "another process has the store open",
-            ))
-        }
+        Some(Err(sled::Error::Io(error))) if is_lock_conflict(&error.to_string()) => Err(locked()),
 
         // sled's files don't match each other, which a rebuild fixes.
         Some(Err(sled::Error::Io(error))) if error.kind() == io::ErrorKind::UnexpectedEof => {

@@ -3,26 +3,25 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
 use super::database::Database;
+use super::segments::{self, PAGES, SEGMENT_SIZE, SealedSegments};
 use super::table::Table;
 use crate::platform::{self, Lock, LockFile, Visibility};
 use crate::storage::index::directory::{self, generation_of, generation_path};
 use crate::storage::index::{Batch, Index, Visit, batch_bytes};
 use crate::storage::panics::PanicGuard;
+use crate::storage::sharing::lock;
 
 /// An empty file that marks a generation as having all rows of its predecessor.
 const COMPLETE: &str = "complete";
-/// The file that has sled's pages, and its lock.
-const PAGES: &str = "db";
 /// The index is synced after this many bytes of batches, so that a crash costs a replay of the log
 /// tail rather than a full rebuild.
 const UNSYNCED_MAX: usize = 2 * 1024 * 1024;
-/// sled's segment size in bytes. Kept small because sled pads its current segment on every open.
-const SEGMENT_SIZE: usize = 512 * 1024;
 /// Cache capacity, in on-disk bytes: the rows of about 90,000 short patterns. They take two to
 /// four times as much in memory.
 const CACHE_BYTES: u64 = 14 * 1024 * 1024;
@@ -37,6 +36,7 @@ pub struct Generation {
     table: Table,
     /// Bytes of batches that a power cut could undo.
     unsynced: AtomicUsize,
+    sealed: Mutex<SealedSegments>,
 }
 
 impl Generation {
@@ -61,9 +61,11 @@ impl Generation {
         number: u64,
         panics: impl Fn() -> PanicGuard,
     ) -> io::Result<Self> {
+        let table = open_with_retry(&directory, panics)?;
         Ok(Self {
             number,
-            table: open_with_retry(&directory, panics)?,
+            sealed: SealedSegments::new(table.database.log_end()).into(),
+            table,
             directory,
             unsynced: AtomicUsize::new(0),
         })
@@ -121,9 +123,11 @@ fn open(directory: &Path, panics: PanicGuard) -> io::Result<Table> {
         entry.extension() == Some("generating".as_ref())
     })?;
 
+    segments::check(directory)?;
+
     let config = sled::Config::new()
         .path(directory)
-        .segment_size(SEGMENT_SIZE)
+        .segment_size(SEGMENT_SIZE as usize)
         .cache_capacity(CACHE_BYTES);
     // Only flush in `sync`. More frequent flushes would stall log writes.
     let config = config.flush_every_ms(None);
@@ -199,6 +203,7 @@ impl Index for Generation {
             }
         }
 
+        lock(&self.sealed).save(&self.directory, self.table.database.log_end())?;
         platform::sync_directory(&self.directory)?;
         self.directory
             .parent()

@@ -1,5 +1,6 @@
 use std::fs;
 
+use super::segments::{PAGES, SEGMENT_SIZE};
 use super::*;
 use crate::storage::index::rows::{EPISODES, Kind};
 
@@ -128,4 +129,82 @@ fn replaced_blocks_leave_fewer_obsolete_pages_than_other_rows() {
     let [blocks, others] =
         [EPISODES, PATTERNS].map(|prefix| (0..5).map(|_| size(prefix)).min().unwrap());
     assert!(3 * blocks < 2 * others, "{blocks} and {others} bytes");
+}
+
+#[test]
+fn damage_to_a_new_segment_leaves_an_earlier_state_or_an_error() {
+    const SECTOR: usize = 4096;
+    const SEGMENT: usize = SEGMENT_SIZE as usize;
+    // Written last, as a commit writes its position.
+    const LAST: &[u8] = &[u8::MAX];
+
+    let intact = tempfile::tempdir().unwrap();
+    let index = SledIndex::open(intact.path()).unwrap();
+    // A few updates leave each page in place, so sled cannot tell that one is missing.
+    for (length, step) in [(0, 1), (4000, 8)] {
+        let key = |number: u16| [PATTERNS, &number.to_be_bytes()].concat().into();
+        let row = |number| (key(number), Some(vec![1; length].into()));
+        let batch = (0..4000).step_by(step).map(row).collect();
+        index.apply(&batch).unwrap();
+    }
+    let last = Batch::from([(LAST.into(), Some([].into()))]);
+    index.apply(&last).unwrap();
+    index.sync().unwrap();
+    let expected = rows(&index);
+    drop(index);
+    SledIndex::wait_until_unlocked(intact.path());
+
+    let pages = |directory: &Path| generation_path(directory, 1).join(PAGES);
+    let length = fs::read(pages(intact.path())).unwrap().len();
+    for at in (0..length - SECTOR).step_by(SEGMENT / 2) {
+        for truncates in [false, true] {
+            let damaged = tempfile::tempdir().unwrap();
+            copy_directory(intact.path(), damaged.path());
+            let mut bytes = fs::read(pages(damaged.path())).unwrap();
+            if truncates {
+                bytes.truncate(at);
+            } else {
+                bytes[at..at + SECTOR].fill(0);
+            }
+            fs::write(pages(damaged.path()), bytes).unwrap();
+
+            let index = SledIndex::open(damaged.path()).unwrap();
+            if matches!(index.get(LAST), Ok(Some(_))) {
+                let mut found = Vec::new();
+                let scanned = index.scan(PATTERNS, &[], &mut |key, value| {
+                    found.push([key, value].concat());
+                    Ok(true)
+                });
+                assert!(scanned.is_err() || found == expected, "{at} {truncates}");
+            }
+        }
+    }
+}
+
+/// Writes enough that sled seals several segments, and reuses some.
+fn fill_segments(index: &SledIndex, random: &mut fastrand::Rng) {
+    for _ in 0..8 {
+        index.apply(&random_batch(random, 200)).unwrap();
+    }
+}
+
+#[test]
+fn a_crash_is_not_taken_for_damage_to_a_segment() {
+    let directory = tempfile::tempdir().unwrap();
+    let index = SledIndex::open(directory.path()).unwrap();
+    let mut random = fastrand::Rng::with_seed(2);
+    fill_segments(&index, &mut random);
+    index.sync().unwrap();
+    let generation = generation_path(directory.path(), 1);
+    let checksums = fs::read(generation.join("checksums")).unwrap();
+
+    // The process writes on, and is killed before it saves further checksums.
+    fill_segments(&index, &mut random);
+    index.sync().unwrap();
+    let expected = rows(&index);
+    drop(index);
+    SledIndex::wait_until_unlocked(directory.path());
+    fs::write(generation.join("checksums"), checksums).unwrap();
+
+    assert!(rows(&SledIndex::open(directory.path()).unwrap()) == expected);
 }

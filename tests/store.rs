@@ -19,6 +19,7 @@ mod exchanges;
 mod fields;
 mod format0;
 mod large_patterns;
+mod limits;
 mod processes;
 mod restores;
 mod rewrites;

@@ -552,7 +552,9 @@ impl Exchanger {
             });
             match unless_dropping(result) {
                 Ok(settled) => baseline.record(name, settled.flatten()),
-                Err(error) => failure = failure.or(Some(error)),
+                Err(error) => {
+                    failure.get_or_insert(error.context(&format!("space \"{}\"", name.space)));
+                }
             }
         }
 

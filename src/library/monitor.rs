@@ -354,10 +354,10 @@ impl State {
         let read_only = is_read_only.then(|| "The store is read-only.".into());
         let damage = self.last.damage.iter();
         let damage =
-            damage.map(|what| format!("The store is damaged: {what}: run `consilience verify`."));
+            damage.map(|what| format!("The store is damaged: {what}: run `consilience repair`."));
         let lost = for_first_spaces(&self.spaces.with_losses, |name| {
             let lost = self.spaces.statuses[name].status.lost;
-            format!("Patterns in space {name} are lost ({lost}): run `consilience verify`.")
+            format!("Patterns in space {name} are lost ({lost}): run `consilience repair`.")
         });
         let full = (self.last.space_numbers >= Some(STORED_SPACES_MAX)).then(|| {
             format!(

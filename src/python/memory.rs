@@ -184,7 +184,7 @@ impl Memory {
 
     /// Returns all facts, newest first.
     fn facts(&self) -> PyResult<Vec<Fact>> {
-        let mut patterns = self.current()?;
+        let mut patterns = self.wait(consilience_memory::Memory::statements)?;
         patterns.sort_by_key(|pattern| Reverse(pattern.last_observed()));
         self.to_facts(patterns.iter().map(|pattern| (&**pattern, 0.0)))
     }
@@ -340,11 +340,11 @@ impl Memory {
     }
 
     fn current(&self) -> PyResult<Vec<Arc<Pattern>>> {
-        self.wait(consilience_memory::Memory::statements)
+        self.wait(consilience_memory::Memory::readable_statements)
     }
 
     fn deleted(&self) -> PyResult<Vec<Arc<Pattern>>> {
-        let deleted = self.wait(move |memory| memory.space().trash().list())?;
+        let deleted = self.wait(move |memory| memory.space().readable().trash().list())?;
         let patterns = deleted.into_iter().map(|deletion| deletion.pattern);
         Ok(patterns.filter(is_statement).map(Arc::new).collect())
     }

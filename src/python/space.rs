@@ -302,13 +302,8 @@ impl Space {
             return Err(invalid("matching needs `metadata` or `filter`"));
         }
         self.wait(move |space| {
-            // `QueryBuilder::run` skips damaged patterns. Read each id with `get`, which fails on
-            // them instead.
-            let ids = filtered_query(space, filters).ids()?.into_iter();
-            let patterns = ids.filter_map(|id| space.find(&id).transpose());
-            patterns
-                .map(|pattern| Ok(Pattern::from(pattern?)))
-                .collect()
+            let hits = filtered_query(space, filters).run()?.into_iter();
+            Ok(hits.map(|hit| Pattern::from(hit.pattern)).collect())
         })
     }
 
@@ -440,7 +435,7 @@ impl Space {
 
 /// Returns the length of the first embedding, or 0 if there is none.
 fn first_dimensions(space: &consilience::Space) -> Result<usize, Error> {
-    for pattern in space.readable() {
+    for pattern in space.readable().iter() {
         if let Some(embedding) = pattern?.embedding {
             return Ok(embedding.len());
         }

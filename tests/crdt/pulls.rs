@@ -1,9 +1,9 @@
 //! Edge cases of the sync protocol: concurrent writes, interrupted catch-ups, forks and backups.
 
 use consilience_crdt::model::codec::encode;
-use consilience_crdt::model::{Change, Content, Dot, Embedding, Hash4, ReplicaId};
+use consilience_crdt::model::{Actor, Change, Content, Dot, Embedding, Hash4, ReplicaId};
 use consilience_crdt::replica::{
-    Client, Memory, Next, Outcome, Replica, Request, Response, Server, State, Storage,
+    Client, Memory, Next, Outcome, Replica, Request, Response, Server, State, Storage, VersionRow,
 };
 
 use crate::support::{
@@ -381,4 +381,22 @@ fn a_catch_up_takes_a_pattern_of_any_size() {
     assert_eq!(new.root().unwrap(), peer.root().unwrap());
     let (outcome, _) = link.pull(&mut new, &mut peer);
     assert_eq!(outcome, Outcome::UpToDate { has_all: true });
+}
+
+#[test]
+fn a_peer_with_too_many_actors_is_refused() {
+    const ACTORS_MAX: u64 = 524_288;
+    let row = |actor| VersionRow {
+        actor: Actor(actor),
+        events: 1,
+        hash: Hash4::UNKNOWN,
+    };
+    let mut local = replica(1);
+    let mut server = Server::default();
+    let rows = (0..ACTORS_MAX).map(row).collect();
+    server.receive(&mut local, Request::Versions(rows)).unwrap();
+
+    let refusal = server.receive(&mut local, Request::Versions(vec![row(ACTORS_MAX)]));
+    let message = refusal.unwrap_err().to_string();
+    assert!(message.contains(&ACTORS_MAX.to_string()), "{message}");
 }

@@ -187,7 +187,7 @@ fn partitions_yield_the_same_patterns_in_the_same_order_as_one_iterator() {
 }
 
 fn assert_matrix_matches_iterator(space: &Space, dimensions: usize) {
-    let patterns = space.readable().map(Result::unwrap);
+    let patterns = space.readable().iter().map(Result::unwrap);
     let rows = patterns.filter_map(|pattern| Some((pattern.id, pattern.embedding?)));
     let (rows, others): (Vec<_>, Vec<_>) = rows.partition(|(_, row)| row.len() == dimensions);
     let (ids, rows): (Vec<_>, Vec<_>) = rows.into_iter().unzip();
@@ -234,7 +234,7 @@ fn the_matrix_has_the_same_embeddings_as_the_iterator() {
 }
 
 #[test]
-fn the_matrix_leaves_out_a_damaged_embedding() {
+fn the_matrix_reports_a_damaged_embedding() {
     let directory = tempfile::tempdir().unwrap();
     let space = Store::open(directory.path()).unwrap().space("s").unwrap();
     let row = |n: u8| Observation::new(n.to_string()).vector(&[f32::from(n); 8]);
@@ -247,6 +247,9 @@ fn the_matrix_leaves_out_a_damaged_embedding() {
     log[at] ^= 1;
     std::fs::write(path, log).unwrap();
 
-    assert_eq!(space.inspect().embeddings(8).unwrap().ids.len(), 99);
-    assert_matrix_matches_iterator(&space, 8);
+    let error = space.inspect().embeddings(8).unwrap_err();
+    assert_eq!(error.kind(), consilience::ErrorKind::Damaged);
+    let rest = space.readable();
+    assert_eq!(rest.inspect().embeddings(8).unwrap().ids.len(), 99);
+    assert_matrix_matches_iterator(&rest, 8);
 }

@@ -80,8 +80,41 @@ fn any_read_marks_a_damaged_pattern_until_it_can_be_read_again() {
 }
 
 #[test]
+fn no_listing_takes_a_damaged_pattern_for_absent() {
+    type Listing = fn(&Space) -> Option<consilience::Error>;
+    let listings: [Listing; 10] = [
+        |space| space.snapshot().err(),
+        |space| space.current_beliefs().err(),
+        |space| space.query().run().err(),
+        |space| space.query().text("text").run().err(),
+        |space| space.query().citing("e1").run().err(),
+        |space| space.query().text("text").ids().err(),
+        |space| space.query().beliefs().err(),
+        |space| space.inspect().belief_summaries().err(),
+        |space| space.inspect().conflicts().err(),
+        |space| space.inspect().groups(0.9).err(),
+    ];
+    for (number, listing) in listings.into_iter().enumerate() {
+        let (_folder, space) = with_damaged_text();
+        // The first read finds the damage, and the second may be answered from a cache.
+        for _ in 0..2 {
+            let kind = listing(&space).map(|error| error.kind());
+            assert_eq!(kind, Some(ErrorKind::Damaged), "listing {number}");
+        }
+        // These read no text.
+        space.inspect().ids().unwrap_err();
+        space.inspect().embeddings(3).unwrap_err();
+        space.query().citing("e1").ids().unwrap_err();
+        space.query().vector(&[1.0]).run().unwrap_err();
+
+        space.remove("lost").unwrap();
+        assert_eq!(listing(&space), None, "listing {number}");
+    }
+}
+
+#[test]
 fn a_lost_pattern_can_be_written_again_removed_and_erased() {
-    let changes: [fn(&Space); 4] = [
+    let changes: [fn(&Space); 5] = [
         |space| {
             space
                 .observe(Observation::new("lost").text("text of lost"))
@@ -94,8 +127,13 @@ fn a_lost_pattern_can_be_written_again_removed_and_erased() {
             assert_eq!(kept.pattern.episodes.len(), 1);
         },
         |space| drop(space.erase(["lost"], Duration::ZERO)),
+        |space| {
+            // With a trash, an erasure reads the other patterns too.
+            space.trash().create().unwrap();
+            space.erase(["first", "lost"], Duration::ZERO).unwrap();
+        },
     ];
-    for (change, count) in changes.into_iter().zip([3, 2, 2, 2]) {
+    for (change, count) in changes.into_iter().zip([3, 2, 2, 2, 1]) {
         let (_folder, space) = with_damaged_text();
         space.get("lost").unwrap_err();
         change(&space);
@@ -358,6 +396,7 @@ fn a_damaged_embedding_hides_only_its_own_pattern() {
     }
     let similar = |space: &Space| {
         let results = space
+            .readable()
             .query()
             .vector(&[1.0, 0.0])
             .limit(10)

@@ -9,14 +9,19 @@ use consilience::platform::environment::{self, Environment, Limit};
 
 /// Makes the stores that this thread opens start a new log file after a few KB.
 pub fn use_small_log_files() {
-    struct SmallLogFiles;
+    lower(Limit::LogFile, 6_000);
+}
 
-    impl Environment for SmallLogFiles {
+/// Lowers one limit for this thread, and for the stores that it opens.
+pub fn lower(limit: Limit, value: usize) {
+    struct Lowered(Limit, usize);
+
+    impl Environment for Lowered {
         fn limit(&self, limit: Limit) -> Option<usize> {
-            (limit == Limit::LogFile).then_some(6_000)
+            (limit == self.0).then_some(self.1)
         }
     }
-    environment::enter(Arc::new(SmallLogFiles));
+    environment::enter(Arc::new(Lowered(limit, value)));
 }
 
 /// Everything below `directory`, relative to it. Skips what is deleted meanwhile.

@@ -80,8 +80,8 @@ impl Environment for SharedMachine {
             Limit::Replay => 2_000,
             Limit::WordIndex => 5,
             Limit::SearchIndexes => 500,
-            // Evictions are steps of the plan.
-            Limit::TenantCaches => return None,
+            // Evictions are steps of the plan, and the other two limits refuse work.
+            Limit::TenantCaches | Limit::Record | Limit::SharedFile => return None,
         };
         Some(smallest * self.0.lock().unwrap().scale)
     }

@@ -19,6 +19,7 @@ use consilience_memory::support::files::replace_with;
 use consilience_memory::support::text::{bytes, quoted};
 use consilience_memory::support::time::date;
 use consilience_memory::{Following, ImportLedger, remotes, web};
+use itertools::Itertools;
 use serde_json::{Value, json};
 
 use crate::failure::{Code, Context, Result, ensure};
@@ -286,7 +287,7 @@ fn report(
     }
 
     let row = |(space, id)| json!({ "space": space, "pattern": id });
-    let rows: Vec<Value> = damage.lost.iter().cloned().map(row).collect();
+    let rows: Vec<Value> = damage.lost.iter().sorted().cloned().map(row).collect();
     if cli.json {
         let mut report = json!({ "damaged_records": damage.records, "lost": rows });
         if damage.index_mismatches > 0 {
@@ -342,7 +343,7 @@ fn count_expired(space: &Space) -> Result<usize> {
         return Ok(0);
     };
     let mut count = 0;
-    for tombstone in tombstones.readable().flatten() {
+    for tombstone in tombstones.readable().iter().flatten() {
         let id = &tombstone.id;
         // The store's own records have ids that start with NUL.
         let has_text = tombstone.text.is_some() && !id.as_str().starts_with('\0');

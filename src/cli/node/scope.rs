@@ -287,9 +287,10 @@ impl Scope {
 
         for status in &self.shared {
             let space = self.store.existing_space(&status.name)?;
-            let mut ids = space.inspect().ids()?;
+            let mut ids = space.readable().inspect().ids()?;
             ids.extend(
                 space
+                    .readable()
                     .trash()
                     .list()?
                     .into_iter()

@@ -234,7 +234,7 @@ fn is_memory_elsewhere(store: &Store) -> Result<bool> {
     }
 
     for space in shared {
-        let ids = store.existing_space(space)?.inspect().ids()?;
+        let ids = store.existing_space(space)?.readable().inspect().ids()?;
         if ids.iter().any(|id| Kind::of_id(id.as_str()).is_some()) {
             return Ok(true);
         }

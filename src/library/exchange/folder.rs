@@ -27,6 +27,7 @@ use super::sealed::{Key, Opener, Sealer, Unreadable};
 use crate::directory::Incarnation;
 use crate::erasure::Erasure;
 use crate::keys::KeyId;
+use crate::platform::environment::{Limit, lowered};
 use crate::platform::{self, Visibility};
 use crate::process::Incarnations;
 use crate::spaces::SPACES_MAX;
@@ -595,7 +596,7 @@ impl Folder {
     fn guard<T>(&self, inner: T) -> Guarded<T> {
         Guarded {
             inner,
-            remaining: CONTENT_MAX,
+            remaining: lowered(Limit::SharedFile).map_or(CONTENT_MAX, |limit| limit as u64),
             stopped: self.stopped.clone(),
         }
     }

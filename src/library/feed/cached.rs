@@ -188,7 +188,14 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
                 beliefs.filter_map(|belief| convert(belief)).collect()
             }
             (Convert::Whole(convert), Some(unsaved)) => {
-                match self.served.feed.spaces.patterns.current_beliefs() {
+                match self
+                    .served
+                    .feed
+                    .spaces
+                    .patterns
+                    .readable()
+                    .current_beliefs()
+                {
                     Ok(whole) => cache.whole = whole,
                     // A failure that lasts also fails the next listing, which reports it.
                     Err(_) => is_current = false,

@@ -27,6 +27,7 @@ impl Spaces {
         if !self
             .reported
             .readable()
+            .iter()
             .next()
             .transpose()?
             .is_some_and(|first| has_event_episodes(&first))
@@ -34,7 +35,11 @@ impl Spaces {
             return Ok(());
         }
 
-        let reports = self.reported.readable().collect::<Result<Vec<_>, _>>()?;
+        let reports = self
+            .reported
+            .readable()
+            .iter()
+            .collect::<Result<Vec<_>, _>>()?;
         for batch in reports.chunks(BATCH_SIZE) {
             let mut changes = Vec::new();
             let mut tombstone_updates = Vec::new();

@@ -142,7 +142,7 @@ impl Tenant {
         let is_match =
             |belief: &BeliefSummary| is_served(belief) && !matches_only_id(&keywords, belief);
         self.read(|space| {
-            let beliefs = space.inspect().belief_summaries()?;
+            let beliefs = space.readable().inspect().belief_summaries()?;
             let Some(index) = beliefs.word_index()? else {
                 let query = space.query().text(text).limit(limit);
                 return query.beliefs_where(&is_match);

@@ -56,7 +56,7 @@ use self::swarm::{Behaviour, BehaviourEvent};
 #[cfg(feature = "internals")]
 pub use self::sync::COMPRESSION;
 use self::tasks::Tasks;
-use super::error::cannot_start;
+use super::error::{cannot_start, root_cause};
 use super::proto::links::address::port;
 use super::proto::{Action, Attempt, ClusterKey, Input, Keys, State};
 use super::settings::Settings;
@@ -388,7 +388,10 @@ impl Transport {
                 send_back_addr,
                 error,
                 ..
-            } => tracing::debug!(address = %send_back_addr, %error, "refused a connection"),
+            } => {
+                let cause = root_cause(&error);
+                tracing::debug!(address = %send_back_addr, %error, cause, "refused a connection");
+            }
             SwarmEvent::ListenerError { error, .. } => {
                 let last_warning = self.last_listener_warning;
                 if last_warning.is_none_or(|time| time.elapsed() > LISTENER_WARNING_INTERVAL) {

@@ -18,6 +18,10 @@ use consilience_crdt::replica::{Rule, without};
 pub enum Limit {
     /// The bytes after which the log starts a new file.
     LogFile,
+    /// The bytes of a record in the log, which limit a merged pattern.
+    Record,
+    /// The bytes of a file in a shared folder, before compression.
+    SharedFile,
     /// The bytes of memory from which a pattern is divided into blocks.
     SmallPattern,
     /// The pairs after which a block is sealed, and the records above which a row is split.

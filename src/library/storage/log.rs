@@ -36,6 +36,7 @@ use consilience_crdt::replica::Position;
 
 use self::files::Files;
 use super::sharing::{copy_error, lock};
+use crate::platform::environment::{Limit, lowered};
 use crate::platform::is_bad_sector;
 
 /// The reserved space number of an extent record, and of a drop record: see `drops.rs`.
@@ -267,10 +268,15 @@ impl Log {
 
     /// Adds a record to the current write. It is durable after the next [`Log::sync`].
     pub fn append(&mut self, space: u16, is_start: bool, body: &[u8]) -> io::Result<()> {
-        let length = u32::try_from(body.len())
-            .ok()
-            .filter(|length| *length <= LENGTH_MASK);
-        let length = length.ok_or_else(|| io::Error::other("record is longer than 512 MiB"))?;
+        let limit = lowered(Limit::Record).unwrap_or(LENGTH_MASK as usize);
+        let length = match u32::try_from(body.len()) {
+            Ok(length) if body.len() <= limit => length,
+            _ => {
+                return Err(io::Error::other(
+                    "a merged pattern exceeds the limit of 512 MiB: remove it, or retract episodes",
+                ));
+            }
+        };
         let synced = if self.buffer.is_empty() { SYNCED } else { 0 };
         let start = if is_start { START } else { 0 };
         let position = self.end();

@@ -30,8 +30,11 @@ impl Space {
     ///
     /// As with [`Space::snapshot`], the first call reads every pattern, and all callers share the
     /// result. The same `Arc` is returned until a pattern, a tombstone or the threshold changes.
+    /// Fails with [`ErrorKind::Damaged`] while patterns are lost.
     pub fn current_beliefs(&self) -> Result<Arc<Beliefs>> {
-        self.with_cache(Episodes::Listed, |patterns, cache| cache.beliefs(patterns))
+        let beliefs =
+            self.with_cache(Episodes::Listed, |patterns, cache| cache.beliefs(patterns))?;
+        self.if_complete(beliefs)
     }
 
     /// Like [`Inspector::belief_summaries`], even before the first sync.
@@ -167,7 +170,7 @@ impl Space {
 
     /// Reads all patterns, without the automatic writes that tombstones suppress.
     pub(crate) fn visible_patterns(&self) -> Result<Vec<Pattern>> {
-        let patterns = self.readable().collect::<Result<Vec<_>>>()?;
+        let patterns = self.iter().collect::<Result<Vec<_>>>()?;
         let mut overrides = self.overrides(&patterns)?;
         let visible = |pattern: Pattern| match overrides.remove(&pattern.id) {
             Some(replacement) => replacement.map(Arc::unwrap_or_clone),
@@ -184,12 +187,16 @@ impl Inspector<'_> {
     /// The result is empty while this node does not know what was removed: in a new store with
     /// configured peers until its first sync, and in a space that was added again until its
     /// tombstones are back. It is also empty while an erasure of the space cannot be applied, and
-    /// from damage that may have taken removals until its repair has ended.
+    /// from damage that may have taken removals until its repair has ended. Otherwise, fails with
+    /// [`ErrorKind::Damaged`] while patterns are lost.
     pub fn belief_summaries(&self) -> Result<Arc<BeliefSummaries>> {
         if self.space.store.awaits_first_sync()? || self.space.awaits_removals()? {
             return Ok(Arc::default());
         }
-        Ok(self.space.trusted_summaries()?.unwrap_or_default())
+        match self.space.trusted_summaries()? {
+            Some(summaries) => self.space.if_complete(summaries),
+            None => Ok(Arc::default()),
+        }
     }
 
     /// Counts the ways in which the patterns of this space overlap.

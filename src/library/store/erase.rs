@@ -151,8 +151,8 @@ impl Space {
         let tombstones = self.tombstone_space();
         tombstones.call(Call::create_space)?;
 
-        let mut ids = BTreeSet::from_iter(self.inspect().ids()?);
-        let removed = tombstones.inspect().ids()?;
+        let mut ids = BTreeSet::from_iter(self.readable().inspect().ids()?);
+        let removed = tombstones.readable().inspect().ids()?;
         ids.extend(removed.into_iter().filter(|id| !is_sentinel(id)));
         // The erasure also binds the engines that have yet to make their first report.
         self.record_erased_episodes(&ids)?;
@@ -366,7 +366,7 @@ impl Space {
         episodes: &BTreeSet<EpisodeId>,
     ) -> Result<Vec<SharedEpisodes>> {
         let mut others = Vec::new();
-        for pattern in self {
+        for pattern in &self.readable() {
             let pattern = pattern?;
             if !ids.contains(&pattern.id) && erased.needs_exemption(&pattern, episodes) {
                 others.push(pattern);

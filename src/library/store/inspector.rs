@@ -20,7 +20,8 @@ use crate::storage::cache_directory;
 use crate::writer::{EmbeddingMatrix, PastChange, Result};
 
 /// Diagnostics for a space, and its belief threshold. Returned by [`Space::inspect`]. Most
-/// diagnostics read the whole space or the whole log.
+/// diagnostics read the whole space or the whole log. Those that list patterns fail with
+/// [`ErrorKind::Damaged`](crate::ErrorKind::Damaged) while any is lost.
 #[derive(Clone, Debug)]
 pub struct Inspector<'a> {
     pub(crate) space: &'a Space,
@@ -121,7 +122,7 @@ impl Inspector<'_> {
             ids.extend(page);
             next = rest;
         }
-        Ok(ids)
+        self.space.if_complete(ids)
     }
 
     /// Returns the number of patterns with an embedding, keyed by the number of dimensions.
@@ -133,7 +134,7 @@ impl Inspector<'_> {
     }
 
     /// Reads all embeddings with this many `dimensions` into one matrix, in the order of
-    /// [`Space::iter`]. Skips damaged ones, and may miss concurrent changes.
+    /// [`Space::iter`]. May miss concurrent changes.
     ///
     /// This is several times as fast as the iterator, unless another process has the store open.
     pub fn embeddings(&self, dimensions: usize) -> Result<EmbeddingMatrix> {
@@ -141,11 +142,11 @@ impl Inspector<'_> {
         if (1..=DIMENSIONS_MAX).contains(&dimensions)
             && let Some(matrix) = self.space.read_locally(Shows::state, read)
         {
-            return matrix;
+            return self.space.if_complete(matrix?);
         }
 
         let mut matrix = EmbeddingMatrix::default();
-        for pattern in self.space.readable() {
+        for pattern in self.space {
             let Pattern { id, embedding, .. } = pattern?;
             match embedding {
                 Some(embedding) if embedding.len() == dimensions => {

@@ -42,16 +42,8 @@ impl Space {
     /// if a page cannot be read. If patterns are lost, the last item is an error of the kind
     /// [`Damaged`](crate::ErrorKind::Damaged), after all patterns that can be read.
     pub fn iter(&self) -> Patterns {
-        let mut patterns = self.readable();
-        patterns.must_check = true;
-        patterns
-    }
-
-    /// Like [`Space::iter`], but skips the lost patterns without an error.
-    #[doc(hidden)]
-    pub fn readable(&self) -> Patterns {
         Patterns {
-            must_check: false,
+            must_check: !self.skips_lost,
             space: self.clone(),
             first: Some(Key::default()),
             page: Vec::new().into_iter(),
@@ -59,10 +51,31 @@ impl Space {
         }
     }
 
+    /// Returns a handle whose listings and queries leave out lost patterns without an error. For
+    /// the reads that prepare a write, which has to work during a repair, and for callers that show
+    /// the rest before they call [`Space::check_complete`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn readable(&self) -> Self {
+        Self {
+            skips_lost: true,
+            ..self.clone()
+        }
+    }
+
     /// Fails if patterns of the space are lost, so that a listing has left them out.
     #[doc(hidden)]
     pub fn check_complete(&self) -> Result<()> {
         self.call(Call::check_complete)
+    }
+
+    /// Returns a listing unless it has left out lost patterns. Reading can find damage, so the
+    /// check comes last.
+    pub(super) fn if_complete<T>(&self, listing: T) -> Result<T> {
+        if !self.skips_lost {
+            self.check_complete()?;
+        }
+        Ok(listing)
     }
 
     pub(super) fn page(&self, from: Key) -> Result<Page<Pattern>> {
@@ -85,7 +98,7 @@ impl Partition {
     /// Splits a space into `count` partitions of about the same size.
     pub fn split(space: &Space, count: usize) -> Vec<Self> {
         let partition = |(start, end): (Key, Option<Key>)| Self {
-            must_check: end.is_none(),
+            must_check: end.is_none() && !space.skips_lost,
             space: space.clone(),
             next: Some(start),
             end,

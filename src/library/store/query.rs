@@ -30,7 +30,10 @@ const CANDIDATES: usize = 100;
 /// [`limit`](Self::limit) applies.
 ///
 /// Blank text and an empty vector are ignored, unless the query has no other criteria: then it
-/// returns nothing instead of all patterns. Damaged patterns are skipped.
+/// returns nothing instead of all patterns.
+///
+/// While patterns of the space are lost, a query fails with [`ErrorKind::Damaged`], because any of
+/// them could be a match. [`Space::iter`] then still yields the others.
 #[derive(Clone, Debug)]
 #[must_use = "a query does nothing until you call `run`, `ids` or `beliefs`"]
 pub struct QueryBuilder<'a> {
@@ -157,9 +160,8 @@ impl QueryBuilder<'_> {
             patterns.map(|pattern| (pattern, 0.0)).collect()
         };
         let hits = hits.into_iter();
-        Ok(hits
-            .map(|(pattern, score)| Hit { pattern, score })
-            .collect())
+        let hits = hits.map(|(pattern, score)| Hit { pattern, score });
+        self.space.if_complete(hits.collect())
     }
 
     /// Like [`run`](Self::run), but returns only ids. No patterns are read if the query consists of
@@ -174,19 +176,21 @@ impl QueryBuilder<'_> {
             Some(ids) => ids,
             None => self.space.inspect().ids()?.into_iter().collect(),
         };
-        Ok(ids.into_iter().take(self.limit).collect())
+        self.space
+            .if_complete(ids.into_iter().take(self.limit).collect())
     }
 
     /// Like [`run`](Self::run), but returns each visible belief once instead of the stored
     /// patterns. Loads the [summaries](crate::Inspector::belief_summaries) of the space.
     pub fn beliefs(&self) -> Result<Vec<BeliefHit>> {
-        self.beliefs_where(&|_| true)
+        self.space.if_complete(self.beliefs_where(&|_| true)?)
     }
 
     /// Like [`beliefs`](Self::beliefs), for the beliefs that pass `keep`. The limit applies last.
+    /// Leaves out lost patterns.
     pub(crate) fn beliefs_where(&self, keep: Keep<'_>) -> Result<Vec<BeliefHit>> {
         let selection = self.selection()?;
-        let beliefs = self.space.inspect().belief_summaries()?;
+        let beliefs = self.space.readable().inspect().belief_summaries()?;
         let citing = sampled_citing(&beliefs, &selection.episodes, self.space)?;
         let is_selected = |member: &Member| {
             selection.includes(member)
@@ -321,7 +325,7 @@ impl QueryBuilder<'_> {
     /// Like [`Self::list`], but scans the whole space, because iteration is not in id order.
     fn scan(&self, selection: &PatternSelection) -> Result<Vec<Pattern>> {
         let mut patterns = BTreeMap::new();
-        for pattern in self.space.readable() {
+        for pattern in self.space.readable().iter() {
             let pattern = pattern?;
             if selection.includes(&pattern) {
                 patterns.insert(pattern.id.clone(), pattern);

@@ -41,8 +41,9 @@ impl Space {
     /// Returns an in-memory snapshot of all patterns, shared between callers.
     ///
     /// The first call reads every pattern. Later calls read only the patterns that have changed
-    /// since, locally or on other nodes. Damaged patterns are skipped. In a tombstone space, each
-    /// call also reads the digests of all deleted episodes.
+    /// since, locally or on other nodes. In a tombstone space, each call also reads the digests of
+    /// all deleted episodes. Fails with [`ErrorKind::Damaged`] while patterns are lost;
+    /// [`Space::iter`] then still yields the others.
     ///
     /// The patterns stay in memory until the store is closed, the space is dropped, or a `Host`
     /// evicts its tenant. For a single pass, use [`Space::iter`].
@@ -58,7 +59,7 @@ impl Space {
                 }
             }
         }
-        Ok(patterns)
+        self.if_complete(patterns)
     }
 
     /// Like [`Space::snapshot`], for a tombstone space.

@@ -30,6 +30,8 @@ pub struct Space {
     /// The first error from a queued write since the last flush.
     pub(crate) queued_error: Arc<Mutex<Option<Error>>>,
     pub(super) read_mode: ReadMode,
+    /// See [`Space::readable`].
+    pub(super) skips_lost: bool,
 }
 
 impl fmt::Debug for Space {
@@ -49,6 +51,7 @@ impl Store {
             name,
             queued_error: Arc::default(),
             read_mode: ReadMode::MayWrite,
+            skips_lost: false,
         }
     }
 

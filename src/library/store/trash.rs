@@ -172,6 +172,8 @@ impl Trash<'_> {
     /// first. A pattern that has been written again under the same id is not included, unless the
     /// write was concurrent with the removal and has left the pattern without its text. One whose
     /// meaning has returned under another id is included, because its content is still kept.
+    ///
+    /// Fails with [`ErrorKind::Damaged`] while damage may have taken removed patterns.
     pub fn list(&self) -> Result<Vec<Forgotten>> {
         let mut hidden = None;
         let mut forgotten = Vec::new();
@@ -185,7 +187,24 @@ impl Trash<'_> {
             forgotten.extend(self.entry(tombstone, &mut hidden)?);
         }
         forgotten.sort_by(|a, b| (b.at, &a.pattern.id).cmp(&(a.at, &b.pattern.id)));
+        if !self.space.skips_lost {
+            self.check_complete()?;
+        }
         Ok(forgotten)
+    }
+
+    /// Fails if [`Trash::list`] may have left out lost patterns.
+    #[doc(hidden)]
+    pub fn check_complete(&self) -> Result<()> {
+        if !self.space.call(Call::may_lack_removals)? {
+            return Ok(());
+        }
+        let message = format!(
+            "space \"{}\": the trash is damaged, so patterns may be missing. Run `consilience \
+             repair`",
+            self.space.name
+        );
+        Err(Error::new(ErrorKind::Damaged, message))
     }
 
     /// Returns the entry of [`Trash::list`] with this id, if there is one. Reads only that pattern

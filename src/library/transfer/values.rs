@@ -186,19 +186,22 @@ impl<'a> Values<'a> {
                 .iter()
                 .position(|byte| scanner.ends(*byte, self.is_in_array));
             let value = &buffer[from..last.map_or(buffer.len(), |last| from + last + 1)];
-            text.extend_from_slice(value);
-            self.end = self.end.after(value);
-            let used = from + value.len();
-            self.input.consume(used);
+            // Growing the text past its limit would double its memory.
+            let length = text.len() + value.len();
             if self.is_in_dump {
-                if text.len() > DUMP_LINE_MAX {
+                if length > DUMP_LINE_MAX {
                     return Err(self.error("a line of a dump can have at most 1 GiB"));
                 }
-            } else if text.len() > VALUE_MAX {
+            } else if length > VALUE_MAX {
                 return Err(self.error("value is larger than 128 MiB"));
             } else if scanner.commas > ITEMS_MAX {
                 return Err(self.error(format!("value has more than {ITEMS_MAX} items")));
             }
+
+            text.extend_from_slice(value);
+            self.end = self.end.after(value);
+            let used = from + value.len();
+            self.input.consume(used);
             if last.is_some() {
                 return Ok(Some(text));
             }

@@ -18,7 +18,7 @@ impl Store {
     /// Returns those of `names` that a backup marks. Local spaces need no mark.
     pub(super) fn withheld_among(&self, names: &[SpaceName]) -> Result<BTreeSet<SpaceName>> {
         let policy = SpacePolicy::of(self)?;
-        let marks = match self.marks()?.inspect().ids() {
+        let marks = match self.marks()?.readable().inspect().ids() {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             marks => marks?,
         };

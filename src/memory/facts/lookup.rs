@@ -27,8 +27,16 @@ impl Memory {
             .cloned())
     }
 
-    /// Returns each fact and relation once.
+    /// Returns each fact and relation once. Fails if the space has lost patterns.
     pub fn statements(&self) -> Result<Vec<Arc<Pattern>>> {
+        let statements = self.readable_statements()?;
+        self.space().check_complete()?;
+        Ok(statements)
+    }
+
+    /// Like [`Memory::statements`], for choosing the facts to change during a repair.
+    #[doc(hidden)]
+    pub fn readable_statements(&self) -> Result<Vec<Arc<Pattern>>> {
         Ok(self.view()?.statements().cloned().collect())
     }
 }

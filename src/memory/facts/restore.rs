@@ -40,9 +40,18 @@ impl Memory {
     /// Searches the facts deleted in the last 90 days, latest first. Parts of words match too,
     /// so use [`Memory::select_deleted`] to decide what to restore.
     ///
-    /// A fact is listed once, and not at all if it has been stated again.
+    /// A fact is listed once, and not at all if it has been stated again. Fails if the trash has
+    /// lost patterns.
     pub fn forgotten(&self, words: &str) -> Result<Vec<Forgotten>> {
-        let mut deleted = self.space().trash().list()?;
+        let deleted = self.readable_forgotten(words)?;
+        self.space().trash().check_complete()?;
+        Ok(deleted)
+    }
+
+    /// Like [`Memory::forgotten`], for callers that show the facts before they report a loss.
+    #[doc(hidden)]
+    pub fn readable_forgotten(&self, words: &str) -> Result<Vec<Forgotten>> {
+        let mut deleted = self.space().readable().trash().list()?;
         deleted.retain(|deletion| contains_fragments(&searchable_text(&deletion.pattern), words));
         if deleted
             .iter()
@@ -84,7 +93,7 @@ impl Memory {
             });
         }
 
-        let deleted = self.forgotten("")?;
+        let deleted = self.readable_forgotten("")?;
         let view = self.view()?;
         let names = all_entity_names(&view, &deleted);
         let query = Query::new(words, &names);

@@ -129,7 +129,7 @@ impl Memory {
             return Ok(ids);
         };
         let view = self.view()?;
-        for tombstone in tombstones.snapshot()?.values() {
+        for tombstone in tombstones.readable().snapshot()?.values() {
             if let Some(fact) = view.get(tombstone.id.as_str())
                 && fact_key(fact).is_some()
                 && holds(tombstone, phrase)
@@ -160,7 +160,7 @@ impl Memory {
     }
 
     fn deleted(&self) -> Result<Vec<Forgotten>> {
-        Ok(self.space().trash().list()?)
+        Ok(self.space().readable().trash().list()?)
     }
 
     /// Selects every fact that is about `name` or mentions it as whole words.
@@ -169,14 +169,14 @@ impl Memory {
     /// only in part.
     pub fn select_about(&self, name: &str, options: AboutOptions) -> Result<About> {
         let view = self.view()?;
-        let deleted = self.space().trash().list()?;
+        let deleted = self.space().readable().trash().list()?;
         let subject = subject(name, &view, &deleted, options)?;
         let is_substitute = matches!(subject, Subject::Similar(_));
         let (Subject::Named(name) | Subject::Similar(name)) = subject;
         let phrase = Phrase::new(&name).distinct_from(&all_entity_names(&view, &deleted));
 
         let own = entity_pattern_ids(&view, &name);
-        let patterns = self.space().snapshot()?;
+        let patterns = self.space().readable().snapshot()?;
         let merged = own
             .iter()
             .filter_map(|id| view.merged(id.as_str()))
@@ -241,7 +241,7 @@ impl Memory {
     /// relation. Letter case, accents and most punctuation are ignored.
     pub fn is_entity_name(&self, name: &str) -> Result<bool> {
         let view = self.view()?;
-        let deleted = self.space().trash().list()?;
+        let deleted = self.space().readable().trash().list()?;
 
         let mut names: Vec<&str> = view.entities.keys().map(String::as_str).collect();
         for relation in view.relations.values() {

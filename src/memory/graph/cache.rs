@@ -19,10 +19,10 @@ impl ViewCache {
         let (cursor, view) = &mut *lock(&self.0);
         let mut next = *cursor;
         match space.changed_since(&mut next)? {
-            None => *view = GraphView::of(&space.snapshot()?).into(),
+            None => *view = GraphView::of(&space.readable().snapshot()?).into(),
             Some(changed) if changed.is_empty() => {}
             Some(changed) => {
-                let patterns = space.snapshot()?;
+                let patterns = space.readable().snapshot()?;
                 let view = Arc::make_mut(view);
                 for id in changed {
                     match patterns.get(&id) {

@@ -36,7 +36,9 @@ impl Pins {
         if let Some(settings) = store.cluster().existing_settings()?
             && store.cluster().shared_key()?.is_none()
         {
-            return Ok(Self::among(settings.readable().collect::<Result<_, _>>()?));
+            return Ok(Self::among(
+                settings.readable().iter().collect::<Result<_, _>>()?,
+            ));
         }
         Ok(Self::default())
     }

@@ -135,8 +135,8 @@ pub struct RankedBelief {
 /// Returns the beliefs of a space, starting with the one that has the most episodes. They are named
 /// and ordered as in [`consilience::Inspector::groups`].
 pub fn ranked_beliefs(space: &Space) -> Result<Vec<RankedBelief>> {
-    let beliefs = space.current_beliefs()?;
-    let patterns = space.snapshot()?;
+    let beliefs = space.readable().current_beliefs()?;
+    let patterns = space.readable().snapshot()?;
 
     let mut ranked = Vec::new();
     for belief in beliefs.iter() {

@@ -118,6 +118,31 @@ impl Reader {
         self.problems.borrow().clone()
     }
 
+    /// Returns a message for each space whose results may be incomplete, because it has lost facts.
+    /// Call it after reading, which can find damage.
+    pub fn losses(&self) -> Vec<String> {
+        let describe = |source: &Source| {
+            let space = source.memory.space();
+            let error = space
+                .check_complete()
+                .and(space.trash().check_complete())
+                .err()?;
+            let is_loss = error.kind() == consilience::ErrorKind::Damaged;
+            is_loss.then(|| {
+                format!(
+                    "facts may be missing from the memory \"{}\": {error}",
+                    source.name
+                )
+            })
+        };
+        self.sources.iter().filter_map(describe).collect()
+    }
+
+    /// Returns the [problems](Reader::problems), followed by the [losses](Reader::losses).
+    pub fn notices(&self) -> Vec<String> {
+        [self.problems(), self.losses()].concat()
+    }
+
     /// Calls `read` for each space. Fails only if a space of the selected store does.
     pub fn read<'a, T>(
         &'a self,

@@ -157,14 +157,29 @@ impl Searcher {
 
     /// Like [`Searcher::search`], but leaves out the entities, which are only a name and a type.
     pub fn search_statements(&self, question: &str, count: usize) -> Result<Vec<SearchResult>> {
-        self.search_facts(question, count, None, is_statement)
+        let results = self.search_facts(question, count, None, is_statement)?;
+        self.catalog.space().check_complete()?;
+        Ok(results)
     }
 
     /// Returns the best `count` patterns for `question` among those that match `filter`. Patterns
     /// that state the same fact are one result, with the oldest id and all their episodes.
     ///
-    /// Fails if the space cannot be read or the filter is invalid.
+    /// Fails if the space cannot be read or has lost patterns, or if the filter is invalid.
     pub fn search(
+        &self,
+        question: &str,
+        count: usize,
+        filter: Option<&Filter>,
+    ) -> Result<Vec<SearchResult>> {
+        let results = self.search_readable(question, count, filter)?;
+        self.catalog.space().check_complete()?;
+        Ok(results)
+    }
+
+    /// Like [`Searcher::search`], for callers that show the results before they report a loss.
+    #[doc(hidden)]
+    pub fn search_readable(
         &self,
         question: &str,
         count: usize,
@@ -236,7 +251,8 @@ impl Searcher {
         count: usize,
         filter: Option<&Filter>,
     ) -> Result<Vec<SearchResult>> {
-        let query = self.catalog.space().query();
+        let space = self.catalog.space().readable();
+        let query = space.query();
         let query = match filter {
             Some(filter) => query.filter(filter.clone()),
             None => query,

@@ -347,9 +347,9 @@ fn stored_ids(store: &Store, name: &SpaceName) -> Result<Vec<PatternId>> {
         return Ok(Vec::new());
     }
     let space = store.existing_space(name)?;
-    let mut ids = space.inspect().ids()?;
+    let mut ids = space.readable().inspect().ids()?;
     if let Some(tombstones) = space.replication().tombstones()? {
-        ids.extend(tombstones.inspect().ids()?);
+        ids.extend(tombstones.readable().inspect().ids()?);
     }
     Ok(ids)
 }
@@ -394,8 +394,8 @@ fn pins_to_add(
             pins.of(&space)?,
         );
         // A fact keeps its pin in the trash.
-        let mut facts = BTreeSet::from_iter(space.inspect().ids()?);
-        let trash = space.trash().list()?;
+        let mut facts = BTreeSet::from_iter(space.readable().inspect().ids()?);
+        let trash = space.readable().trash().list()?;
         facts.extend(trash.into_iter().map(|removed| removed.pattern.id));
         for fact in facts {
             if let Some(pin) = pins.patterns().get(old.id(fact.as_str()).as_str()) {
@@ -441,7 +441,7 @@ pub fn missing_pins(
     for name in dump.spaces()? {
         let space = dump.existing_space(&name)?;
         let pins = pins.of(&space)?;
-        for fact in space.inspect().ids()? {
+        for fact in space.readable().inspect().ids()? {
             let id = pins.id(fact.as_str());
             if renamed
                 .as_ref()

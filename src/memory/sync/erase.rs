@@ -196,8 +196,8 @@ impl Memory {
     #[doc(hidden)] // for the command line and Python
     pub fn erase_all(&self, personal: &Store, timeout: Duration) -> Result<Erased> {
         let space = self.space();
-        let live = space.inspect().ids()?;
-        let trash = space.trash().list()?;
+        let live = space.readable().inspect().ids()?;
+        let trash = space.readable().trash().list()?;
         let deleted = trash.iter().map(|deletion| &deletion.pattern.id);
         let ids: Vec<String> = live
             .iter()
@@ -208,7 +208,7 @@ impl Memory {
         // A pin also outlives a fact that has expired from the trash, or has bypassed it.
         let mut ever_used = live;
         if let Some(tombstones) = space.replication().tombstones()? {
-            ever_used.extend(tombstones.inspect().ids()?);
+            ever_used.extend(tombstones.readable().inspect().ids()?);
         }
         let ever_used: Vec<String> = ever_used.iter().map(ToString::to_string).collect();
 
@@ -225,8 +225,8 @@ impl Memory {
     /// version. The user has not named their own texts, so they stay.
     fn conflicts_with(&self, ids: &[String]) -> Result<Vec<PatternId>> {
         let ids: BTreeSet<&str> = ids.iter().map(String::as_str).collect();
-        let live = self.space().snapshot()?;
-        let deleted = self.space().trash().list()?;
+        let live = self.space().readable().snapshot()?;
+        let deleted = self.space().readable().trash().list()?;
         let deleted = deleted.iter().map(|deletion| &deletion.pattern);
         let all = live.values().map(AsRef::as_ref).chain(deleted);
         let (erased, mut others): (Vec<_>, Vec<_>) =

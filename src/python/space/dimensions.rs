@@ -58,7 +58,7 @@ impl DimensionCheck {
 
 fn sample(space: &Space) -> Result<BTreeSet<usize>, Error> {
     let mut dimensions = BTreeSet::new();
-    for pattern in space.readable().take(SAMPLE) {
+    for pattern in space.readable().iter().take(SAMPLE) {
         dimensions.extend(pattern?.embedding.map(|embedding| embedding.len()));
     }
     Ok(dimensions)

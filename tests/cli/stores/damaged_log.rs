@@ -188,6 +188,12 @@ fn the_commands_report_a_lost_pattern_and_still_change_it() {
 
     let listed = run(&store, &["ls", "--match", "text"]);
     assert!(!listed.status.success() && String::from_utf8_lossy(&listed.stdout).contains("intact"));
+    for listing in [&["search", "text"][..], &["beliefs"], &["conflicts"]] {
+        let message = stderr(&store, listing);
+        assert!(message.contains("damaged"), "{listing:?}: {message}");
+        assert!(!run(&store, listing).status.success(), "{listing:?}");
+    }
+    assert!(String::from_utf8_lossy(&run(&store, &["search", "text"]).stdout).contains("intact"));
     assert!(stderr(&store, &["get", "cited"]).contains("damaged"));
     assert!(fails(&store, 1, &["search", "intact"]).contains("consilience repair"));
     ok(&store, &["cite", "cited", "ep-1"]);

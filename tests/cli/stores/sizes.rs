@@ -96,6 +96,29 @@ fn rows_and_arrays_that_would_exhaust_memory_are_refused() {
 }
 
 #[test]
+fn a_table_is_loaded_up_to_its_last_row() {
+    let folder = tempfile::tempdir().unwrap();
+    // Empty rows count, as in a spreadsheet.
+    let table = |rows: usize| format!("pattern,text\na,b{}c,d\n", "\n".repeat(rows - 2));
+    let message = load(folder.path(), &table(1_048_577)).unwrap_err();
+    assert!(message.contains("at most 1048576 rows"), "{message}");
+    load(folder.path(), &table(1_048_576)).unwrap();
+    ok(&folder.path().join("store"), &["get", "c"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_observation_is_loaded_up_to_its_last_byte() {
+    const BYTES_MAX: usize = 128 * 1024 * 1024;
+    let folder = tempfile::tempdir().unwrap();
+    let start = r#"{"pattern":"p","text":"t""#;
+    let padded = |bytes: usize| format!("{start}{}}}", " ".repeat(bytes - start.len() - 1));
+    let message = load(folder.path(), &padded(BYTES_MAX + 1)).unwrap_err();
+    assert!(message.contains("larger than 128 MiB"), "{message}");
+    load(folder.path(), &padded(BYTES_MAX)).unwrap();
+}
+
+#[test]
 fn a_remote_past_the_limit_is_refused_before_anything_is_uploaded() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");

@@ -50,13 +50,17 @@ pub fn settle(
         } else {
             " of some spaces"
         };
-        say!("marked the lost data{part} as removed. A pattern keeps whatever could still be read");
+        say!(
+            "accepted the loss{part}: marked the lost data as removed. A pattern keeps whatever \
+             could still be read"
+        );
     }
 
     let refusal = format!(
         "since the damage, this node has not heard from {}, so the loss cannot be accepted. Start \
-         them, make sure that they replicate the damaged spaces, and run `{}`. Give up those that \
-         are gone with `{}` or `{}`",
+         each peer, make sure that it replicates the damaged spaces, and run `{}`. For a remote, \
+         then sync another machine, and this one again. Give up those that are gone with \
+         `{}` or `{}`",
         standing.unheard.iter().join(", "),
         command("sync", cli),
         command("forget PEER", cli),

@@ -26,7 +26,7 @@ pub fn conflicts(cli: &Cli) -> Result<()> {
     if may_have_others && shared_spaces(&store)?.is_empty() {
         return Ok(());
     }
-    let space = space(cli, &store)?;
+    let space = space(cli, &store)?.readable();
     report_other_spaces(&space, "Use --space", cli)?;
 
     let writers = Writers::read(&store)?;
@@ -85,7 +85,7 @@ pub fn conflicts(cli: &Cli) -> Result<()> {
     if let Err(failure) = report_overlaps(&space) {
         say!("warning: cannot count the overlaps between patterns: {failure}");
     }
-    Ok(())
+    Ok(space.check_complete()?)
 }
 
 /// Explains the other kinds of the metric `consilience_conflicts`. They get no rows, because
@@ -143,7 +143,7 @@ fn report_overlaps(space: &Space) -> Result<()> {
 pub fn report_shared(store: &Store, cli: &Cli) -> Result<bool> {
     let reader = open_to_read(store, cli)?;
     let mut counts = reader.read(|source| {
-        let mut patterns = source.memory.space().readable();
+        let mut patterns = source.memory.space().readable().iter();
         Ok(patterns.fold_ok(0, |count, pattern| count + usize::from(pattern.is_conflict))?)
     })?;
     counts.retain(|(_, count)| *count > 0);

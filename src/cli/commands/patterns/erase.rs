@@ -79,7 +79,7 @@ fn erase_all(options: &Erase, cli: &Cli) -> Result<()> {
     store.cluster().check_released()?;
 
     let ids = ids::all(&space)?;
-    let trash = space.trash().list()?;
+    let trash = space.readable().trash().list()?;
     say!(
         "this erases all that space \"{}\" has held, {}: its patterns ({} here), its \
          trash ({}), and everything that was removed earlier, even with --forever",

@@ -37,7 +37,7 @@ impl WholeBelief {
         if !self.belief {
             return Ok(ids);
         }
-        let beliefs = space.current_beliefs()?;
+        let beliefs = space.readable().current_beliefs()?;
         let mut members = Vec::new();
         for id in ids {
             if let Some(belief) = beliefs.get(&id) {
@@ -165,6 +165,7 @@ fn to_nfc(text: &str) -> String {
 
 pub fn all(space: &Space) -> Result<Vec<String>> {
     Ok(space
+        .readable()
         .inspect()
         .ids()?
         .iter()

@@ -157,7 +157,7 @@ pub fn list(list: &List, cli: &Cli) -> Result<()> {
 
     // The scan applies the two options separately, but they have the same limits as in a search.
     list.filters.combined()?;
-    let space = space_to_read(cli)?;
+    let space = space_to_read(cli)?.readable();
     let mut rows = BTreeMap::new();
     let matching_ids = list
         .filters
@@ -167,7 +167,7 @@ pub fn list(list: &List, cli: &Cli) -> Result<()> {
         .map(|query| with_progress(&space, || query.ids()))
         .transpose()?;
 
-    for pattern in space.readable() {
+    for pattern in &space {
         let pattern = pattern?;
         let matches_metadata = matching_ids
             .as_ref()
@@ -207,7 +207,7 @@ pub struct Similar {
 
 pub fn similar(options: &Similar, cli: &Cli) -> Result<()> {
     let filter = options.filters.combined()?;
-    let space = space_to_read(cli)?;
+    let space = space_to_read(cli)?.readable();
     let (query, query_id) = if let Some(path) = &options.vector {
         let text = input::read_text(path, VECTOR_MAX)?;
         (input::read_numbers(&display_name(path), &text)?, None)
@@ -274,11 +274,10 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
             let searcher = memory.searcher();
             embed_missing(searcher);
             with_progress(memory.space(), || {
-                searcher.search(&words, count, filter.as_ref())
+                searcher.search_readable(&words, count, filter.as_ref())
             })
         })?)
     });
-    let completeness = reader.read(|source| Ok(source.memory.space().check_complete()?));
     for problem in reader.problems() {
         say!("warning: {problem}");
     }
@@ -332,7 +331,8 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
         fields.push_str(" note");
     }
     cli.rows(&fields, rows)?;
-    completeness?;
+    let losses = reader.losses();
+    ensure(losses.is_empty(), losses.join("\n"))?;
 
     let mut suffix = filters.empty_result_suffix().to_owned();
     let lacks_model = |models: ModelDirectory| matches!(models.installed(), Ok(None));
@@ -418,9 +418,10 @@ fn embed_missing(searcher: &Searcher) {
 }
 
 pub fn citing(episode: &str, cli: &Cli) -> Result<()> {
-    let space = space_to_read(cli)?;
+    let space = space_to_read(cli)?.readable();
     let results = with_progress(&space, || space.query().citing(episode).ids())?;
     cli.rows("pattern", results.iter().map(|id| json!({ "pattern": id })))?;
+    space.check_complete()?;
     ensure(
         !results.is_empty(),
         format!("no pattern cites \"{episode}\""),
@@ -428,7 +429,7 @@ pub fn citing(episode: &str, cli: &Cli) -> Result<()> {
 }
 
 pub fn beliefs(similarity: Option<f64>, cli: &Cli) -> Result<()> {
-    let space = space_to_read(cli)?;
+    let space = space_to_read(cli)?.readable();
     let grouping = progress("grouping the patterns", None);
     let groups = match similarity {
         Some(similarity) => {
@@ -503,6 +504,7 @@ pub fn watch(after: Option<Cursor>, since: Since, cli: &Cli) -> Result<()> {
     if since.is_set() {
         let earlier = space
             .readable()
+            .iter()
             .filter_ok(|pattern| since.includes(pattern.last_observed()));
         let mut earlier: Vec<Pattern> = earlier.try_collect()?;
         earlier.sort_by_key(Pattern::last_observed);

@@ -97,10 +97,10 @@ fn report_sources(store: &Store, cli: &Cli, find: impl Fn(&Source) -> Found) -> 
 /// Returns whether a space has live or deleted facts, and not only the patterns of other programs.
 pub fn has_facts(space: &Space) -> consilience_memory::Result<bool> {
     let is_fact = |id: &PatternId| Kind::of_id(id.as_str()).is_some();
-    if space.inspect().ids()?.iter().any(is_fact) {
+    if space.readable().inspect().ids()?.iter().any(is_fact) {
         return Ok(true);
     }
-    let deleted = space.trash().list()?;
+    let deleted = space.readable().trash().list()?;
     Ok(deleted.iter().any(|deleted| is_fact(&deleted.pattern.id)))
 }
 

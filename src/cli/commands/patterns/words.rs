@@ -281,11 +281,14 @@ fn restore_suppressed(memory: &Memory, words: &str, cli: &Cli) -> Result<()> {
 
 /// Lists the deleted facts and the suppressed patterns that contain `words`.
 pub fn removed(words: &[String], cli: &Cli) -> Result<()> {
-    list_removed(&memory(cli, &open(cli)?)?, &words.join(" "), cli)
+    let memory = memory(cli, &open(cli)?)?;
+    let listed = list_removed(&memory, &words.join(" "), cli);
+    memory.space().trash().check_complete()?;
+    listed
 }
 
 fn list_removed(memory: &Memory, words: &str, cli: &Cli) -> Result<()> {
-    let forgotten = memory.forgotten(words)?;
+    let forgotten = memory.readable_forgotten(words)?;
     let held = memory.suppressed(words)?;
     if held.is_empty() && forgotten.is_empty() {
         let what = if words.is_empty() {

@@ -643,7 +643,9 @@ fn split(state: State) -> Vec<State> {
 pub(super) fn check_rows(replica: &AnyReplica, theirs: &Versions) -> Result<()> {
     let is_long = theirs.dots.len() > replica.versions.dots.len() + ROWS_MAX;
     if is_long {
-        Err(Error::Unexpected("a version vector with too many rows"))
+        Err(Error::Unexpected(
+            "a version vector with too many rows: the limit is 524288 new actors",
+        ))
     } else {
         Ok(())
     }

@@ -19,6 +19,7 @@ use super::clone_handshake;
 use super::meter::Meter;
 use super::swarm::{self, Behaviour, BehaviourEvent};
 use super::sync::{COMPRESSION, PROTOCOL};
+use crate::net::error::root_cause;
 use crate::net::proto::membership::roster::{BATCH_MAX, Heartbeat};
 use crate::net::proto::wire::{ControlMessage, Hello, StreamMessage};
 use crate::net::proto::{Keys, SUBSCRIBED_MAX, Ticket};
@@ -96,6 +97,42 @@ fn the_clone_handshake_is_retried_after_a_dropped_stream() {
             () = async { loop { swarm.select_next_some().await; } } => {}
             () = sleep(Duration::from_secs(60)) => panic!("the handshake was not retried"),
         }
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_connection_past_the_limit_is_refused() {
+    let (_store, mut ticket) = start();
+    runtime().block_on(async {
+        // A node would close the connections that it does not need, so a bare swarm listens.
+        let identity = Keypair::generate_ed25519();
+        let mut listener = member(&ticket, &identity);
+        listener
+            .listen_on("/ip4/127.0.0.1/tcp/0".parse().unwrap())
+            .unwrap();
+        ticket.addresses = loop {
+            if let SwarmEvent::NewListenAddr { address, .. } = listener.select_next_some().await {
+                break vec![address];
+            }
+        };
+
+        let refusal = 'dialing: loop {
+            assert!(listener.network_info().num_peers() <= swarm::CONNECTIONS_MAX as usize);
+            let mut dialer = member(&ticket, &Keypair::generate_ed25519());
+            let id = *dialer.local_peer_id();
+            tokio::spawn(async move { while dialer.next().await.is_some() {} });
+            loop {
+                match listener.select_next_some().await {
+                    SwarmEvent::ConnectionEstablished { peer_id, .. } if peer_id == id => break,
+                    SwarmEvent::IncomingConnectionError { error, .. } => break 'dialing error,
+                    _ => {}
+                }
+            }
+        };
+        assert_eq!(listener.network_info().num_peers(), 128);
+        let cause = root_cause(&refusal);
+        assert!(cause.contains("at most 128"), "{cause}");
     });
 }
 

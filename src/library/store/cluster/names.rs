@@ -54,7 +54,7 @@ impl Cluster<'_> {
             return Ok(NodeNames::default());
         };
         Ok(NodeNames::among(
-            &settings.readable().collect::<Result<Vec<_>>>()?,
+            &settings.readable().iter().collect::<Result<Vec<_>>>()?,
         ))
     }
 

@@ -21,7 +21,7 @@ impl Inspector<'_> {
     /// Reads all patterns.
     pub fn conflicts(&self) -> Result<Vec<Conflict>> {
         let mut conflicting = Vec::new();
-        for pattern in self.space.readable() {
+        for pattern in self.space {
             let pattern = pattern?;
             if pattern.is_conflict {
                 conflicting.push(pattern);

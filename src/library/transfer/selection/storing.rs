@@ -173,7 +173,7 @@ impl Dumps<'_> {
 
         let header = dump.pattern(&PatternId::new(ErasedHeader::ID)?, &self.spool)?;
         let erased = Tombstones::from(dump.snapshot(&self.spool)?).erased;
-        for pattern in space.readable() {
+        for pattern in space.readable().iter() {
             let episodes = readable(pattern.map(|pattern| pattern.episodes))?;
             if episodes.iter().any(|episode| erased.contains(episode)) {
                 return Ok(true);

@@ -126,8 +126,9 @@ impl Writer {
         })?;
         result.map_err(|lost| {
             let message = format!(
-                "{lost} patterns are lost, so no dump or snapshot can leave this node: sync with a \
-                 peer that has them, or accept the loss first, as `consilience repair` explains"
+                "patterns are lost ({lost}), so no dump or snapshot can leave this node: sync with a \
+                 peer that has them, or with a remote that another machine has synced since, or \
+                 accept the loss, as `consilience repair` explains"
             );
             Error::new(ErrorKind::Damaged, message)
         })

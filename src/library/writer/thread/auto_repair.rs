@@ -25,7 +25,7 @@ const SWEEP_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub struct Repairs {
+pub struct RepairProgress {
     /// The damaged record that the last sweep was started for.
     swept_damage: Option<Position>,
     /// The patterns that remain to be read. No list is empty.
@@ -38,7 +38,7 @@ pub struct Repairs {
     considered_spaces: usize,
 }
 
-impl Repairs {
+impl RepairProgress {
     /// Time until the next step is due.
     pub fn time_left(&self) -> Duration {
         match self.next_step {
@@ -97,7 +97,7 @@ impl WriterThread {
     }
 
     /// Runs and commits whatever is due. Call it after each group of jobs.
-    pub(super) fn continue_repairs(&mut self, repairs: &mut Repairs) {
+    pub(super) fn continue_repairs(&mut self, repairs: &mut RepairProgress) {
         let has_gap = self.shared.has_unflagged_gap.load(Ordering::Acquire);
         let has_losses = has_gap || !lock(&self.shared.spaces_with_losses).is_empty();
         repairs.had_losses |= has_losses;
@@ -130,7 +130,12 @@ impl WriterThread {
         }
     }
 
-    fn step_repairs(&mut self, repairs: &mut Repairs, has_gap: bool, start: Instant) -> Result<()> {
+    fn step_repairs(
+        &mut self,
+        repairs: &mut RepairProgress,
+        has_gap: bool,
+        start: Instant,
+    ) -> Result<()> {
         let can_write = || self.files.free().unwrap_or(0) > 0;
         // The search visits all spaces with losses, so it does not follow every job.
         let count = lock(&self.shared.spaces_with_losses).len();

@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use super::auto_repair::Repairs;
+use super::auto_repair::RepairProgress;
 use super::job::Job;
 use super::scrub::Scrub;
 use super::{Completion, WriterThread};
@@ -36,7 +36,7 @@ impl WriterThread {
         let mut sweep = Sweep::new(&self.index_source);
         let mut renewals = Renewals::new();
         let mut scrub = Scrub::new(&self);
-        let mut repairs = Repairs::default();
+        let mut repairs = RepairProgress::default();
         // Lost patterns need no job to be read again.
         self.continue_repairs(&mut repairs);
         loop {

@@ -114,7 +114,7 @@ impl State {
             .collect();
         let mut vanished = &seen - &self.imported_lines(memory, ledger)?;
         if !vanished.is_empty() {
-            for deletion in memory.space().trash().list()? {
+            for deletion in memory.space().readable().trash().list()? {
                 if Deleter::of(&deletion) == Deleter::Import {
                     vanished.remove(&self.line_hash(text(&deletion.pattern)));
                 }
@@ -368,7 +368,7 @@ fn drop_secrets(parsed: &mut Import) {
 fn inputs(space: &Space, directory: &Path, stamp: u64, shares_facts: bool) -> Result<u64> {
     let mut orphans = Vec::new();
     if shares_facts {
-        for pattern in space.snapshot()?.values() {
+        for pattern in space.readable().snapshot()?.values() {
             if pattern.episodes.is_empty() && Kind::of(pattern).is_some() {
                 orphans.push(pattern.id.clone());
             }

@@ -79,7 +79,9 @@ impl Matches {
         limit: usize,
         bytes: usize,
     ) -> Result<(Self, GraphView)> {
-        let mut hits = memory.searcher().search(query, MAX_SEARCH_RESULTS, None)?;
+        let mut hits = memory
+            .searcher()
+            .search_readable(query, MAX_SEARCH_RESULTS, None)?;
         let meaning =
             |hit: &SearchResult| hit.meaning.as_ref().map_or(0.0, |meaning| meaning.score);
         let min_score = MIN_RELATIVE_SCORE * hits.iter().map(meaning).fold(0.0, f32::max);
@@ -268,7 +270,8 @@ pub fn similar_facts<'a>(memory: &Memory, entity: &'a EntityView, new: &str) -> 
     let mut candidates = facts.by_ref().take(MAX_RECENT_FACTS).collect_vec();
     if let Some(older) = facts.next() {
         let words = format!("{} {new}", entity_name(older));
-        let query = memory.space().query().text(words).limit(MAX_SEARCH_RESULTS);
+        let space = memory.space().readable();
+        let query = space.query().text(words).limit(MAX_SEARCH_RESULTS);
         let hits = query.run().unwrap_or_default().into_iter();
         candidates.extend(hits.filter_map(|hit| entity.find(text(&hit.pattern))));
     }

@@ -41,7 +41,7 @@ fn with_sources(
 ) -> Result<ToolOutput> {
     let reader = memories.to_read(memory_name(arguments)?)?;
     let mut output = read(reader.sources())?;
-    output.warnings.splice(0..0, reader.problems());
+    output.warnings.splice(0..0, reader.notices());
     Ok(output)
 }
 
@@ -96,7 +96,7 @@ pub fn search(memories: &ClientMemories, arguments: &Value) -> Result<ToolOutput
     let matches = rank_entities(&searched, results, &query);
     let graph = ShownGraph::within_budget(&searched, &matches, limit, bytes, Some(&query));
     let mut output = graph.to_output(&searched, "The best matches are listed first");
-    output.warnings.splice(0..0, reader.problems());
+    output.warnings.splice(0..0, reader.notices());
     output.warnings.extend(warnings.into_iter().dedup());
     Ok(output)
 }
@@ -154,14 +154,16 @@ pub fn deleted(memories: &ClientMemories, arguments: &Value) -> Result<ToolOutpu
     let name = memory_name(arguments)?;
     let source = memories.named(name)?;
 
-    let deletions = source.in_context(source.memory.forgotten(words))?;
+    let deletions = source.in_context(source.memory.readable_forgotten(words))?;
     let facts = deletions
         .iter()
         .map(|deletion| deleted_fact(&source, deletion));
     let mut output = ToolOutput::facts(facts.collect());
-    let has_matches = |other: &Source| Ok(!other.memory.forgotten(words)?.is_empty());
+    let has_matches = |other: &Source| Ok(!other.memory.readable_forgotten(words)?.is_empty());
     let elsewhere = memories.matches_elsewhere(name, has_matches);
     output.warnings.extend(elsewhere);
+    let loss = source.memory.space().trash().check_complete().err();
+    output.warnings.extend(loss.map(|error| error.to_string()));
     Ok(output)
 }
 

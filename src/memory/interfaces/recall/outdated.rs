@@ -137,7 +137,12 @@ fn read_trash(session: &Session, source: &Source, space: &Space) -> HashMap<Hash
         return HashMap::default();
     }
     // Without its text, a fact is still named by its tag.
-    let deleted = space.trash().list().unwrap_or_default().into_iter();
+    let deleted = space
+        .readable()
+        .trash()
+        .list()
+        .unwrap_or_default()
+        .into_iter();
     deleted
         .map(|deletion| {
             (

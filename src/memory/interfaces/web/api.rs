@@ -69,7 +69,7 @@ impl Memories {
         let Some(space) = scope.space(space)? else {
             return Ok(None);
         };
-        let patterns = space.snapshot()?;
+        let patterns = space.readable().snapshot()?;
         let Some(pattern) = patterns.get(id).filter(|pattern| is_memory(pattern)) else {
             return Ok(None);
         };
@@ -100,7 +100,7 @@ impl Memories {
     pub fn deleted(&self, memory: Option<&str>, words: &str) -> Result<Value> {
         let reader = self.stores.reader(memory)?;
         let mut deletions = Vec::new();
-        for (source, found) in reader.read(|source| source.memory.forgotten(words))? {
+        for (source, found) in reader.read(|source| source.memory.readable_forgotten(words))? {
             deletions.extend(found.into_iter().map(|deletion| (source, deletion)));
         }
 
@@ -158,13 +158,16 @@ impl Memories {
     }
 }
 
-/// Adds the shared memories and the notices to a response, if the user has a shared memory.
+/// Adds the shared memories and the notices to a response, if there are any.
 pub fn with_shared_memories(mut body: Value, served: &Scope, reader: &Reader) -> Value {
     if served.shared.is_some() || reader.has_shared() {
         let served = served.shared.iter().map(|shared| describe(shared, true));
         let attached = reader.attached.iter().map(|shared| describe(shared, false));
         body["shared"] = served.chain(attached).collect();
-        body["notices"] = reader.problems().into();
+    }
+    let notices = reader.notices();
+    if !notices.is_empty() || body.get("shared").is_some() {
+        body["notices"] = notices.into();
     }
     body
 }

@@ -65,10 +65,10 @@ impl Removal<'_> {
         };
 
         let space = memory.space();
-        let patterns = space.snapshot()?;
+        let patterns = space.readable().snapshot()?;
         let mut count = patterns.values().filter(|fact| is_match(fact)).count();
         if self.is_erasure {
-            let deletions = space.trash().list()?.into_iter();
+            let deletions = space.readable().trash().list()?.into_iter();
             count += deletions.filter(|fact| is_match(&fact.pattern)).count();
         }
         Ok(count)

@@ -188,7 +188,7 @@ impl Memories {
         ids: &[String],
         about: Option<&str>,
     ) -> Result<Value> {
-        let snapshot = memory.space().snapshot()?;
+        let snapshot = memory.space().readable().snapshot()?;
         let patterns = ids.iter().filter_map(|id| snapshot.get(id.as_str()));
         let removal = Removal {
             patterns: patterns.map(AsRef::as_ref).collect(),

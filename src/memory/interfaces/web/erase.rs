@@ -152,7 +152,7 @@ impl Memories {
 
 /// Returns the facts in the trash, by id.
 fn deleted_memories(space: &Space) -> Result<BTreeMap<String, Pattern>> {
-    let deletions = space.trash().list()?.into_iter();
+    let deletions = space.readable().trash().list()?.into_iter();
     Ok(deletions
         .map(|deletion| (deletion.pattern.id.to_string(), deletion.pattern))
         .collect())

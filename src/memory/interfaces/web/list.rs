@@ -131,7 +131,7 @@ impl Memories {
                 let time_left = deadline.saturating_duration_since(Instant::now());
                 warnings.extend(searcher.catch_up(time_left));
             }
-            let patterns = source.memory.space().snapshot()?;
+            let patterns = source.memory.space().readable().snapshot()?;
             let matches = matches(searcher, &patterns, request)?;
             listings.push((source, patterns));
             Ok(matches)
@@ -175,7 +175,9 @@ impl Memories {
     pub fn sources(&self) -> Result<Value> {
         let reader = self.stores.reader(None)?;
         let mut counts = BTreeMap::<String, usize>::new();
-        for (_, patterns) in reader.read(|source| Ok(source.memory.space().snapshot()?))? {
+        for (_, patterns) in
+            reader.read(|source| Ok(source.memory.space().readable().snapshot()?))?
+        {
             for pattern in patterns.values().filter(|pattern| is_memory(pattern)) {
                 for name in source_names(pattern).sorted().dedup() {
                     *counts.entry(name.into()).or_default() += 1;

@@ -50,27 +50,33 @@ pub struct PageRequest {
 }
 
 fn beliefs_of(space: &Space) -> Result<Vec<RankedBelief>> {
-    if space.len()? > EMBEDDINGS_MAX {
-        let patterns = space.snapshot()?;
+    check_embeddings(space, EMBEDDINGS_MAX)?;
+    ranked_beliefs(space)
+}
+
+/// Fails if more than `limit` patterns have an embedding.
+fn check_embeddings(space: &Space, limit: usize) -> Result<()> {
+    if space.len()? > limit {
+        let patterns = space.readable().snapshot()?;
         let count = patterns
             .values()
             .filter(|each| each.embedding.is_some())
             .count();
         let why = format!(
-            "this page groups at most {EMBEDDINGS_MAX} patterns with an embedding, and the space \
-             has {count}: run `consilience beliefs`"
+            "this page groups at most {limit} patterns with an embedding, and the space has \
+             {count}: run `consilience beliefs`"
         );
-        ensure(count <= EMBEDDINGS_MAX, why)?;
+        ensure(count <= limit, why)?;
     }
-    ranked_beliefs(space)
+    Ok(())
 }
 
 /// Whether a space has patterns, but none that an assistant or an import has written.
 pub fn has_only_patterns(space: &Space) -> Result<bool> {
     // The first pattern settles it for nearly every space with facts.
-    match space.readable().next().transpose()? {
+    match space.readable().iter().next().transpose()? {
         Some(first) if Kind::of(&first).is_none() => {
-            let ids = space.inspect().ids()?;
+            let ids = space.readable().inspect().ids()?;
             Ok(ids.iter().all(|id| Kind::of_id(id.as_str()).is_none()))
         }
         _ => Ok(false),
@@ -115,7 +121,8 @@ impl Memories {
         )
     }
 
-    /// Returns one page, or `None` if the space or the pattern does not exist.
+    /// Returns one page, or `None` if the space or the pattern does not exist. The field `loss`
+    /// says so if the space has lost patterns.
     pub fn patterns_page(&self, request: &PageRequest) -> Result<Option<Value>> {
         let PageRequest {
             list,
@@ -133,7 +140,7 @@ impl Memories {
         let space = store.existing_space(space)?;
         let writers = Writers::read(&store)?.with_default_name(&self.node);
 
-        Ok(match list {
+        let mut page = match list {
             List::Beliefs => {
                 let mut beliefs = beliefs_of(&space)?;
                 let part = id.to_lowercase();
@@ -156,13 +163,20 @@ impl Memories {
                 })
             }
             List::Episodes => space
+                .readable()
                 .snapshot()?
                 .get(id.as_str())
                 .map(|pattern| page(pattern.episodes.iter(), *offset, PAGE_EPISODES, |id| id)),
             // The history of a removed pattern has its deleted texts.
-            List::History if !space.snapshot()?.contains_key(id.as_str()) => None,
+            List::History if !space.readable().snapshot()?.contains_key(id.as_str()) => None,
             List::History => Some(history(&space, id, *offset, &writers)?),
-        })
+        };
+        match (&mut page, space.check_complete()) {
+            (_, Ok(())) => {}
+            (Some(page), Err(loss)) => page["loss"] = loss.to_string().into(),
+            (None, Err(loss)) => return Err(loss.into()),
+        }
+        Ok(page)
     }
 }
 
@@ -270,4 +284,24 @@ fn history(space: &Space, id: &str, offset: usize, writers: &Writers) -> Result<
             "is_partial": change.is_partial,
         })
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use consilience::{Observation, Store};
+
+    use super::*;
+
+    #[test]
+    fn only_patterns_with_an_embedding_count_toward_the_limit() {
+        let space = Store::in_memory().unwrap().space("s").unwrap();
+        space.cite("without", ["e"]).unwrap();
+        let embedded = |id| Observation::new(id).vector(&[1.0, 0.0]);
+        space.observe_all(["a", "b"].map(embedded)).unwrap();
+        check_embeddings(&space, 2).unwrap();
+
+        space.observe(embedded("c")).unwrap();
+        let message = check_embeddings(&space, 2).unwrap_err().to_string();
+        assert!(message.contains("at most 2 patterns"), "{message}");
+    }
 }

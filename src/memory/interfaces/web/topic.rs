@@ -11,7 +11,7 @@ use crate::graph::pattern::label;
 pub fn ids_about(memory: &Memory, name: &str) -> Result<BTreeSet<String>> {
     // An empty name would match every pattern without a label.
     ensure(!name.is_empty(), "the name to delete is empty")?;
-    let patterns = memory.space().snapshot()?;
+    let patterns = memory.space().readable().snapshot()?;
     let labelled = patterns.values().filter(|pattern| label(pattern) == name);
     let ids = labelled
         .map(|pattern| pattern.id.clone())
@@ -22,7 +22,7 @@ pub fn ids_about(memory: &Memory, name: &str) -> Result<BTreeSet<String>> {
 /// Returns the ids of the current and deleted facts that are about exactly this name or mention it.
 pub fn ids_to_erase(memory: &Memory, name: &str) -> Result<BTreeSet<String>> {
     let mut ids = ids_about(memory, name)?;
-    for deletion in memory.space().trash().list()? {
+    for deletion in memory.space().readable().trash().list()? {
         let pattern = &deletion.pattern;
         if label(pattern) == name || belongs_to(pattern, |owner| owner == name) {
             ids.insert(pattern.id.to_string());

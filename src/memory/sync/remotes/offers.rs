@@ -19,7 +19,7 @@ pub fn read(store: &Store) -> Result<Vec<Location>> {
     };
 
     let mut offers = Vec::new();
-    let ids = space.inspect().ids()?;
+    let ids = space.readable().inspect().ids()?;
     for id in ids
         .iter()
         .filter(|id| id.as_str().starts_with(PREFIX))

@@ -62,7 +62,7 @@ impl<T: PartialEq + Serialize + DeserializeOwned> ReplicatedList<T> {
             versions: Vec::new(),
         };
         if let Some(space) = store.cluster().existing_settings()? {
-            let patterns = space.snapshot()?;
+            let patterns = space.readable().snapshot()?;
             let versions = patterns
                 .values()
                 .filter_map(|pattern| list.decrypt(pattern));

@@ -80,7 +80,7 @@ impl Membership {
             return Ok(Self::default());
         };
 
-        let records = space.readable().take(RECORDS_MAX).try_collect()?;
+        let records = space.readable().iter().take(RECORDS_MAX).try_collect()?;
         Ok(Self::among(records, user))
     }
 

@@ -125,7 +125,7 @@ impl<'a> Claims<'a> {
         has_vanished: HasVanished<'a>,
     ) -> Result<Self> {
         let view = resolver.view();
-        let trash = resolver.space().trash().list()?;
+        let trash = resolver.space().readable().trash().list()?;
         let deleted = trash.iter().filter(|it| Deleter::of(it) != Deleter::Import);
         let mut cited = BTreeMap::<_, Vec<_>>::new();
         for pattern in stored_patterns(view) {

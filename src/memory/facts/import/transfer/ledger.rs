@@ -124,8 +124,8 @@ impl ImportLedger {
             return Ok(());
         }
 
-        let live = space.snapshot()?;
-        let trash = space.trash().list()?;
+        let live = space.readable().snapshot()?;
+        let trash = space.readable().trash().list()?;
         let deleted = trash.iter().map(|deletion| &deletion.pattern);
         let episodes = live
             .values()

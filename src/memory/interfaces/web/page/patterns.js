@@ -16,9 +16,9 @@ function addPagedList(parent, className, fetchPage, addItem) {
     if (more.ariaDisabled) return;
     more.ariaDisabled = true;
     try {
-      const { shown, omitted } = await fetchPage(list.children.length);
+      const { shown, omitted, loss } = await fetchPage(list.children.length);
       for (const item of shown) addItem(add(list, 'li'), item);
-      problem.textContent = '';
+      problem.textContent = loss ? `Incomplete: ${loss}` : '';
       more.textContent = `Show more (${number(omitted)} left)`;
       more.hidden = !omitted;
       return list.children.length + omitted;

@@ -189,3 +189,34 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations: { summary: The node is close to its limit on spaces }
       - { alertname: ConsilienceSpacesRunningOut, eval_time: 85m }
+
+  - interval: 1m
+    input_series:
+      - series: consilience_node_feed_refused_patterns_total
+        values: 0x9 1+1x69 70x20
+      - series: consilience_node_feed_failures_total
+        values: 0x9 1+1x69 70x20
+    alert_rule_test:
+      - { alertname: ConsiliencePatternsRefused, eval_time: 10m }
+      - alertname: ConsiliencePatternsRefused
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: Reported patterns are refused }
+      - { alertname: ConsilienceReportsFailing, eval_time: 50m }
+      - { alertname: ConsiliencePatternsRefused, eval_time: 96m }
+
+  - interval: 1m
+    input_series:
+      - series: consilience_node_feed_refused_patterns_total
+        values: 0x100
+      - series: consilience_node_feed_failures_total
+        values: 0x9 1+1x69 70x20
+    alert_rule_test:
+      - { alertname: ConsilienceReportsFailing, eval_time: 25m }
+      - alertname: ConsilienceReportsFailing
+        eval_time: 26m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: Reports are failing }
+      - { alertname: ConsilienceReportsFailing, eval_time: 96m }

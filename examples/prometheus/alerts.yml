@@ -77,6 +77,22 @@ groups:
         labels: { severity: warning }
         annotations: { summary: Commits are slow }
 
+      # The window spans three of Engram's runs.
+      - alert: ConsiliencePatternsRefused
+        expr: increase(consilience_node_feed_refused_patterns_total[15m]) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: Reported patterns are refused }
+
+      # A run with refused patterns counts as a failure too. The delay outlasts a single failure.
+      - alert: ConsilienceReportsFailing
+        expr: >-
+          increase(consilience_node_feed_failures_total[15m]) > 0
+          unless increase(consilience_node_feed_refused_patterns_total[15m]) > 0
+        for: 16m
+        labels: { severity: warning }
+        annotations: { summary: Reports are failing }
+
       - alert: ConsilienceSpacesRunningOut
         expr: consilience_space_numbers >= 0.9 * consilience_space_numbers_limit
         for: 15m

@@ -17,7 +17,7 @@ use itertools::Itertools;
 use crate::commands::assistants::{copy, mcp, model, open, pin, recall, remember, setup};
 use crate::commands::patterns::filters::Filters;
 use crate::commands::patterns::history::History;
-use crate::commands::patterns::ids::Exact;
+use crate::commands::patterns::ids::{Exact, WholeBelief};
 use crate::commands::patterns::{changes, erase, queries, threshold};
 use crate::commands::replication::forget::Forget;
 use crate::commands::replication::{exchange, join, placement, remote, serve, service, sync};
@@ -95,6 +95,8 @@ pub enum Verb {
         patterns: Vec<String>,
         #[command(flatten)]
         exact: Exact,
+        #[command(flatten)]
+        belief: WholeBelief,
     },
     /// List patterns
     Ls(queries::List),
@@ -556,6 +558,7 @@ removed     consilience removed
             consilience removed printer --bring-back
 correct     consilience correct "prints after restart" "It prints again."
 erase       consilience erase deploys-on-tuesday
+            consilience erase --episode ep-17 ep-23
 Assistants:
 setup       consilience setup --print
             consilience setup --yes --hooks

@@ -154,7 +154,11 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
     match verb {
         Verb::Observe(options) => changes::observe(options, cli),
         Verb::Cite { pattern, episodes } => changes::cite(&pattern, &episodes, cli),
-        Verb::Get { patterns, exact } => queries::get(&patterns, exact, cli),
+        Verb::Get {
+            patterns,
+            exact,
+            belief,
+        } => queries::get(&patterns, exact, belief, cli),
         Verb::Ls(options) => queries::list(&options, cli),
         Verb::Similar(options) => queries::similar(&options, cli),
         Verb::Search {

@@ -18,6 +18,7 @@ mod embedding;
 mod entries;
 mod event;
 mod excerpt;
+mod founders;
 mod ids;
 mod invalid;
 pub mod merkle;

@@ -12,6 +12,7 @@ mod by_meaning;
 mod cached;
 mod erasures;
 mod event_episodes;
+mod founders;
 mod handle;
 mod matches;
 mod overlay;

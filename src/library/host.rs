@@ -12,7 +12,7 @@ mod worker;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::{self, Write};
+use std::io::{self, BufRead, Write};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -27,6 +27,8 @@ use crate::net::ConnectionSettings;
 use crate::platform::sync_data;
 use crate::process::PeerState;
 use crate::store::{Store, checked_threshold};
+use crate::transfer::Loaded;
+use crate::transfer::backup::BackupWriter;
 use crate::writer::{Error, ErrorKind, Result, lock};
 
 /// The pause between two readings of the monitor that nobody has asked for.
@@ -139,6 +141,41 @@ impl Host {
         let new = Tenant::open(&self.0.store.handle_of(name.clone()), self.0.shared.clone())?;
         tenants.insert(name, new.clone());
         Ok(new)
+    }
+
+    /// Writes a backup of one tenant: its patterns, removals, deleted episodes and belief
+    /// threshold, and nothing of another tenant. Reports may continue.
+    ///
+    /// Fails if this node does not have the tenant, or [cannot list](Tenant::try_beliefs) its
+    /// beliefs.
+    pub fn export(&self, tenant: impl AsRef<str>, output: &mut dyn Write) -> Result<()> {
+        let tenant = self.tenant(tenant)?;
+        tenant.try_beliefs()?;
+        let space = self.0.store.existing_space(tenant.name())?;
+        if !space.tombstone_space().exists()? {
+            // An import cannot tell a backup without tombstones from a plain dump.
+            space.trash().create()?;
+        }
+
+        let mut backup = BackupWriter::new(output);
+        for warning in backup.add_whole_space(&space)? {
+            tracing::warn!("{warning}");
+        }
+        backup.finish()
+    }
+
+    /// Merges an [export](Host::export) or a backup into the tenant of the same name, and ignores
+    /// any other tenant in it. Repeating an import is safe, and a later export adds what is new.
+    ///
+    /// Stores nothing, and fails with [`ErrorKind::Invalid`], if the removals of the tenant would
+    /// be left behind: the input is a plain dump, or this node has an unrelated tenant of that
+    /// name. The same goes for a tenant that was erased here since the export.
+    pub fn import(&self, tenant: impl AsRef<str>, input: &mut dyn BufRead) -> Result<Loaded> {
+        let tenant = self.tenant(tenant)?;
+        let store = &self.0.store;
+        self.0
+            .shared
+            .write(|| store.load_whole_space(input, tenant.name()))
     }
 
     /// Checks the store and its peers, and returns the result as JSON. `Err` means unhealthy and

@@ -130,6 +130,16 @@ fn place_spaces(runbook: &mut Runbook) {
     fails(&new.store(), 1, &["--space", "other", "get", "tea"]);
     runbook.run_all(2, &mut old);
     ok(&old.store(), &["--space", "tenant", "get", "tea"]);
+
+    let mut elsewhere = Machine::deployed("elsewhere");
+    runbook.run_all(2, &mut old);
+    let [from, to] = [&old, &elsewhere].map(|machine| machine.home.path().join("tenant.jsonl"));
+    fs::rename(from, to).unwrap();
+    runbook.run_all(2, &mut elsewhere);
+    runbook.run(&mut old);
+    fails(&new.store(), 1, &["--space", "tenant", "get", "tea"]);
+    ok(&elsewhere.store(), &["--space", "tenant", "get", "tea"]);
+    fails(&elsewhere.store(), 1, &["--space", "other", "get", "tea"]);
 }
 
 fn upgrade(runbook: &mut Runbook) {

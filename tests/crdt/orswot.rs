@@ -72,7 +72,10 @@ impl Node {
                 let members = model.read().val.into_iter();
                 model.rm_all(members.filter(|(pattern, _)| pattern == id), remove)
             }
-            Change::CiteMissing(..) | Change::Withdraw(_) | Change::Undo(..) => {
+            Change::CiteMissing(..)
+            | Change::Withdraw(_)
+            | Change::Undo(..)
+            | Change::ReplaceEmbedding(_) => {
                 unreachable!("not an operation on a set")
             }
         }

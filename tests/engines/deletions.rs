@@ -103,11 +103,15 @@ fn deleting_old_evidence_does_not_bring_a_removed_belief_back() {
 }
 
 #[test]
-fn a_dropped_space_reports_that_nothing_was_retracted() {
+fn a_deletion_from_a_dropped_space_fails() {
     let space = space();
     let store = space.store();
     store.cluster().force_drop_space("s").unwrap();
-    assert!(!store.maintenance().retract_episodes("s", ["1"]).unwrap());
+    let error = store
+        .maintenance()
+        .retract_episodes("s", ["1"])
+        .unwrap_err();
+    assert_eq!(error.reason(), Some(consilience::ErrorReason::SpaceDropped));
 }
 
 #[test]

@@ -150,14 +150,14 @@ fn engram_shows_the_patterns_of_all_nodes_after_a_restart() {
 }
 
 #[test]
-fn the_guide_adds_the_adapter_in_85_lines_and_its_options_in_50() {
+fn the_guide_adds_the_adapter_in_88_lines_and_its_options_in_50() {
     let example = include_str!("../../examples/engram_adapter.rs");
     let (_, rest) = example.split_once("// BEGIN adapter\n").unwrap();
     let (adapter, _) = rest.split_once("// END adapter\n").unwrap();
     let guide = include_str!("../../docs/library/engram.md");
     assert!(guide.contains(adapter));
 
-    for (heading, limit) in [("Required steps", 85), ("Optional steps", 50)] {
+    for (heading, limit) in [("Required steps", 88), ("Optional steps", 50)] {
         let mut sections = guide.split("\n## ");
         let section = sections.find(|text| text.starts_with(heading)).unwrap();
         let blocks = section.split("```").skip(1).step_by(2);

@@ -1,7 +1,10 @@
 //! The API for a server that has an engine.
 
 mod bad_disk;
+mod deleting;
 mod eviction;
+mod founders;
+mod moves;
 
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
@@ -105,7 +108,14 @@ fn a_dropped_tenant_has_no_beliefs_until_it_is_added_again() {
     let tenants = [opened_before, host(&store).tenant("s").unwrap()];
     for tenant in &tenants {
         assert_eq!(report(tenant, 2), Ok(0));
-        assert_eq!(tenant.forget(["0"]), Ok(false));
+        let refusals = [
+            tenant.forget(["0"]).err(),
+            tenant.remove("rain").err(),
+            tenant.try_beliefs().err(),
+        ];
+        for refusal in refusals {
+            assert_eq!(refusal.unwrap().reason(), Some(ErrorReason::SpaceDropped));
+        }
         assert!(tenant.beliefs().is_empty() && tenant.belief("rain").is_none());
         assert!(tenant.recall_text("rain", 10).unwrap().is_empty());
     }

@@ -609,6 +609,12 @@ fn a_server_that_has_lost_its_store_serves_no_beliefs_until_its_first_sync() {
     for _restart in 0..2 {
         let lost = servers.start(1);
         assert_eq!(served(&lost), [] as [String; 0]);
+        let host = consilience::Host::new(lost.0.clone(), &ConnectionSettings::default()).unwrap();
+        for tenant in ["s", "unknown"].map(|name| host.tenant(name).unwrap()) {
+            assert_eq!(tenant.try_beliefs().unwrap_err().kind(), ErrorKind::Busy);
+            assert_eq!(tenant.remove("sun").unwrap_err().kind(), ErrorKind::Busy);
+        }
+        drop(host);
         assert!(
             lost.space("s")
                 .unwrap()

@@ -471,7 +471,8 @@ fn forget_fails_on_a_node_of_a_cluster_that_does_not_replicate_the_tenant() {
     let b = new(config());
     b.join(&a);
     until("the nodes are connected", || a.is_connected(&b));
-    assert_eq!(tenant.forget(["2"]), Ok(false));
+    let reason = tenant.forget(["2"]).unwrap_err().reason();
+    assert_eq!(reason, Some(consilience::ErrorReason::DeletedOnlyHere));
     assert_eq!(tenant.beliefs()[0].episode_count, 1);
     assert_eq!(a.maintenance().retract_episodes("acme", ["4"]), Ok(true));
 

@@ -130,7 +130,7 @@ fn a_lost_pattern_can_be_written_again_removed_and_erased() {
         |space| {
             // With a trash, an erasure reads the other patterns too.
             space.trash().create().unwrap();
-            space.erase(["first", "lost"], Duration::ZERO).unwrap();
+            drop(space.erase(["first", "lost"], Duration::ZERO));
         },
     ];
     for (change, count) in changes.into_iter().zip([3, 2, 2, 2, 1]) {

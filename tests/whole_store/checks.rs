@@ -4,7 +4,7 @@ mod copies;
 mod files;
 mod values;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use consilience::{BeliefSummary, Error, Space, Store};
@@ -278,4 +278,33 @@ pub fn summary(node: &Node, tenant: usize) -> String {
 
     let beliefs = node.host().tenant(TENANTS[tenant]).unwrap().beliefs();
     format!("{roots:?} {:?}", copies::describe(&beliefs))
+}
+
+/// The patterns and the embedding of each belief that a server lists, by the id of the belief.
+pub type Embeddings = BTreeMap<String, (Vec<consilience::PatternId>, Vec<f32>)>;
+
+pub fn embeddings(server: &consilience::Tenant) -> Embeddings {
+    let beliefs = server.beliefs();
+    let rows = beliefs.iter().map(|belief| {
+        let patterns = belief.patterns().cloned().collect();
+        (belief.id().into(), (patterns, belief.embedding().into()))
+    });
+    rows.collect()
+}
+
+/// Checks that a report which may have replaced embeddings has hidden no belief, and changed no id.
+/// Only a pattern that it has added, or given its first embedding, can do the latter.
+pub fn check_replacements(node: &Node, before: &Embeddings, after: &Embeddings) {
+    let grouped = |beliefs: &Embeddings| -> BTreeSet<_> {
+        let embedded = beliefs.values().filter(|(_, vector)| !vector.is_empty());
+        embedded
+            .flat_map(|(patterns, _)| patterns.clone())
+            .collect()
+    };
+    let is_same_belief = |id: &String| after.get(id).is_some_and(|new| new.0 == before[id].0);
+    let mut embedded = before.iter().filter(|(_, (_, vector))| !vector.is_empty());
+    assert!(
+        !grouped(after).is_subset(&grouped(before)) || embedded.all(|(id, _)| is_same_belief(id)),
+        "{node}: a report changes the beliefs\n{before:?}\n{after:?}"
+    );
 }

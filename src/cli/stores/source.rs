@@ -140,6 +140,16 @@ pub fn space(cli: &Cli, store: &Store) -> Result<Space> {
                 "there are no facts or patterns of your own yet",
             ))
         }
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            let mut known = store.spaces()?;
+            known.retain(|name| !name.is_internal());
+            let known = if known.is_empty() {
+                "none".into()
+            } else {
+                list_spaces(known)
+            };
+            Err(format!("{error} (it has: {known})").into())
+        }
         space => Ok(space?),
     }
 }

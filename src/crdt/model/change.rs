@@ -37,13 +37,19 @@ pub enum Change {
     /// Adds episodes under a new dot, even those that the pattern cites, so that they survive a
     /// concurrent removal.
     CiteAgain(PatternId, BTreeSet<EpisodeId>),
+    /// Replaces the embeddings of engines with that of an observation, which has no other
+    /// description. The same entry cites its episodes again: see [`Entries::founders`]. Does nothing
+    /// to a pattern without an embedding, or with a manual one.
+    ReplaceEmbedding(Observation),
 }
 
 impl Change {
     /// Returns the id of the only pattern that this change can affect.
     pub fn pattern(&self) -> &PatternId {
         match self {
-            Self::Observe(observation) => &observation.pattern,
+            Self::Observe(observation) | Self::ReplaceEmbedding(observation) => {
+                &observation.pattern
+            }
             Self::CiteMissing(pattern, _)
             | Self::CiteAgain(pattern, _)
             | Self::Retract(pattern, _)
@@ -56,11 +62,11 @@ impl Change {
     /// Hashes the embedding, text and metadata of this change.
     pub fn digests(&self) -> ContentDigests {
         match self {
-            Self::Observe(Observation {
-                pattern,
-                description: Some(description),
-                ..
-            }) => description.digests(pattern),
+            Self::Observe(new) | Self::ReplaceEmbedding(new)
+                if let Some(description) = &new.description =>
+            {
+                description.digests(&new.pattern)
+            }
             _ => ContentDigests::default(),
         }
     }
@@ -106,6 +112,7 @@ impl Change {
             Self::Observe(observation) => {
                 observation.plan(digests, entries, cited, author, is_foreign, now)
             }
+            Self::ReplaceEmbedding(new) => new.plan_replacement(digests, entries, author, now),
             Self::CiteMissing(_, episodes) => {
                 let known = if author.is_engine {
                     &cited.episodes

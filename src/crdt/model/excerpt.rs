@@ -43,7 +43,9 @@ impl Change {
     pub fn named_episodes(&self) -> Option<&BTreeSet<EpisodeId>> {
         static NONE: BTreeSet<EpisodeId> = BTreeSet::new();
         match self {
-            Self::Observe(observation) => Some(&observation.episodes),
+            Self::Observe(observation) | Self::ReplaceEmbedding(observation) => {
+                Some(&observation.episodes)
+            }
             Self::CiteMissing(_, episodes)
             | Self::CiteAgain(_, episodes)
             | Self::Retract(_, episodes) => Some(episodes),

@@ -24,8 +24,8 @@ use super::description::quote::Quote;
 use super::description::{Content, Description};
 use super::embedding::{Embedding, are_similar, mean};
 use super::entries::Entries;
-use super::event::Event;
-use super::ids::{Digest, EpisodeId, Label, PatternId, ReplicaId, Text};
+use super::event::{Entry, Event};
+use super::ids::{Digest, Dot, EpisodeId, Label, PatternId, ReplicaId, Text};
 use super::metadata::Metadata;
 use super::observation::Observation;
 use super::opinion::{Opinion, Summary, newest_opinions, summaries, system_time};
@@ -83,6 +83,10 @@ pub struct Sources {
     /// Whether any episode or description was written manually rather than by an engine.
     #[serde(rename = "is_of_people")]
     pub has_manual_writes: bool,
+    /// Whether the only descriptions that count as manual are an engine's that a restore has
+    /// brought back, and there is one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_restored_from_engine: bool,
     /// If the pattern shows the mean of concurrent embeddings, the one with the lowest digest.
     first_embedding: Option<Vec<f32>>,
     /// The manually cited episodes. `None` if the pattern has no manual entry, or if
@@ -123,6 +127,11 @@ impl EpisodeForm {
 }
 
 impl Sources {
+    /// Whether a user has described the pattern, given that it has no episodes.
+    pub fn is_described_manually(&self) -> bool {
+        self.has_manual_writes && !self.is_restored_from_engine
+    }
+
     /// Returns whether one of the pattern's episodes was cited manually.
     pub fn is_cited_manually(&self, episode: &impl AsRef<str>) -> bool {
         self.manual_episodes
@@ -262,6 +271,7 @@ impl Pattern {
             sources: Box::new(Sources {
                 opinions,
                 has_manual_writes,
+                is_restored_from_engine: is_restored_from_engine(&entries),
                 first_embedding: meaning.first_embedding,
                 manual_episodes,
                 dissenters: dissenters(&text_authors),
@@ -382,6 +392,7 @@ impl Pattern {
             sources: Box::new(Sources {
                 opinions: self.sources.opinions.clone(),
                 has_manual_writes: self.sources.has_manual_writes,
+                is_restored_from_engine: self.sources.is_restored_from_engine,
                 first_embedding: self.sources.first_embedding.clone(),
                 manual_episodes: None,
                 dissenters: self.sources.dissenters.clone(),
@@ -540,6 +551,14 @@ fn manual_writes(entries: &Entries) -> (bool, Option<BTreeSet<EpisodeId>>) {
         .then(|| entries.manual_entries().episodes());
 
     (has_manual_writes, manual_episodes)
+}
+
+/// Returns [`Sources::is_restored_from_engine`].
+fn is_restored_from_engine(entries: &Entries) -> bool {
+    let is_manual =
+        |(dot, entry): &(&Dot, &Entry)| !dot.actor.is_engine() && entry.description.is_some();
+    let mut manual = entries.iter().filter(is_manual).peekable();
+    manual.peek().is_some() && manual.all(|(dot, _)| entries.is_from_engine(dot))
 }
 
 /// Prefers a real label, because some applications fall back to using the id as the label.

@@ -219,6 +219,22 @@ impl<S: Storage + ?Sized> Replica<S> {
         Ok(excerpt.entries)
     }
 
+    /// Returns the [founders](Entries::founders) of a pattern. Reads all episodes of a large one
+    /// only if those that were `known` to be founders no longer suffice.
+    pub fn founders(
+        &self,
+        pattern: &PatternId,
+        known: &BTreeSet<EpisodeId>,
+    ) -> Result<Option<BTreeSet<EpisodeId>>> {
+        let Some(excerpt) = self.stored_excerpt(&self.key(pattern), known)? else {
+            return Ok(Some(BTreeSet::new()));
+        };
+        match excerpt.entries.founders() {
+            None if excerpt.omitted.is_some() => Ok(self.entries(pattern)?.founders()),
+            founders => Ok(founders),
+        }
+    }
+
     pub(super) fn entries_at(&self, key: &Key) -> Result<Entries> {
         let stored = self.stored(key)?;
         Ok(stored.map_or_default(|stored| stored.entries))

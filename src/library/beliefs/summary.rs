@@ -24,6 +24,10 @@ const WORD_INDEX_MAX: usize = 1024;
 /// A [belief](crate::Space::current_beliefs) with a sample of its episodes.
 ///
 /// A summary never changes, so it can show episodes and quotes that were deleted after it was read.
+///
+/// It serializes as an object with the keys `id`, `patterns`, `episode_count`, `sample`,
+/// `confidence`, `strength`, `label`, `text`, `metadata`, `embedding` and `last_observed`. The
+/// values are as in a [`PlainPattern`](crate::PlainPattern).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct BeliefSummary {
@@ -75,6 +79,11 @@ impl BeliefSummary {
     /// When any node last observed the belief, or the Unix epoch if that is unknown.
     pub fn observed_at(&self) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_millis(self.pattern.observed_at.unwrap_or(0))
+    }
+
+    /// Iterates over the ids of the patterns that form the belief.
+    pub fn patterns(&self) -> impl Iterator<Item = &PatternId> {
+        self.members.iter().map(|member| &member.id)
     }
 
     /// Iterates over the sample of at most 100 episodes, in order of id.

@@ -195,7 +195,7 @@ impl Files {
         if !review.is_due() || !self.writer.may_have_data_of(review.erased_spaces())? {
             return Ok(false);
         }
-        match self.retractor.erase_former_copies(review.erased_spaces()) {
+        match self.retractor.erase_former_copies(review) {
             // See `Eraser::before_close`.
             Err(error) if error.is_store_closed() => {}
             result => result?,

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
-use self::copies::{Copies, erase_former_copies};
+use self::copies::{Copies, erase_former_copies, erase_late_citations};
 use self::emptied::{Emptied, must_disappear};
 use self::sentinels::Sentinels;
 pub use self::space_erasure::{EngineWrites, SpaceErasure};
@@ -25,6 +25,7 @@ use consilience_crdt::model::{EpisodeId, Pattern, PatternId, Quote, SpaceName};
 
 use self::space_erasure::{Plan, RecordsVersion};
 use super::continuations::StoredSeries;
+use crate::erasure::Review;
 use crate::keys::Keyring;
 use crate::platform::environment;
 use crate::tombstone::{Erased, space_of, tombstones_of};
@@ -200,9 +201,9 @@ impl Retractor {
         spaces
     }
 
-    /// Asks for another erasure of the selected spaces in which an engine of this node has made a
-    /// copy that is already gone. Call this before the rewrite that drops those events.
-    pub fn erase_former_copies(&self, is_erased: impl Fn(&SpaceName) -> bool) -> Result<()> {
+    /// Asks for another erasure of the spaces whose log has a copy of what the due requests erase,
+    /// made before they arrived. Call this before the rewrite that drops those events.
+    pub fn erase_former_copies(&self, review: &Review) -> Result<()> {
         let erase = |space: &SpaceName| -> Result<()> {
             if let Some(watched) = self.watched(space)
                 && watched.may_have_copies(&self.writer)?
@@ -210,8 +211,15 @@ impl Retractor {
                 let erased = watched.sentinels.erased(&self.writer)?;
                 erase_former_copies(space, &erased, &self.writer)?;
             }
+            for known in review
+                .due()
+                .filter_map(|due| due.versions_of_deleted(space))
+            {
+                erase_late_citations(space, &known, &self.writer)?;
+            }
             Ok(())
         };
+        let is_erased = review.erased_spaces();
         for space in self.writer.spaces().iter().filter(|space| is_erased(space)) {
             unless_dropped(erase(space))?;
         }
@@ -299,7 +307,7 @@ impl Retractor {
 
     /// Whether a pattern is emptied, and goes as soon as the space can be written.
     pub(super) fn removes(&self, space: &SpaceName, pattern: &Pattern) -> bool {
-        if pattern.episode_count() > 0 || pattern.sources.has_manual_writes {
+        if pattern.episode_count() > 0 || pattern.sources.is_described_manually() {
             return false;
         }
         let must_disappear = |watched: &Watched| -> Result<bool> {

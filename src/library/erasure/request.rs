@@ -91,6 +91,21 @@ impl Erasure {
         keys
     }
 
+    /// The keys of a request that erases the deleted episodes of a space. Unlike the erasure of a
+    /// fact, it keeps no removed pattern from being restored.
+    pub fn keys_for_deleted(space: &SpaceName) -> Vec<Key> {
+        vec![ALL_PATTERNS, Self::space_digest(space)]
+    }
+
+    /// Returns the events of `space` that a request for its deleted episodes covers, or `None` for
+    /// any other request.
+    pub(crate) fn versions_of_deleted(&self, space: &SpaceName) -> Option<Versions> {
+        let name = Self::space_digest(space);
+        let events = self.events.iter().filter(|(named, _)| *named == name);
+        let dots = events.map(|(_, dot)| dot.clone().into());
+        (self.keys == Self::keys_for_deleted(space)).then(|| dots.collect())
+    }
+
     /// Whether the node that made this request for a whole space had exactly these events.
     pub(super) fn was_made_at(&self, versions: &Versions) -> bool {
         self.keys.contains(&digest(&encode(versions)))

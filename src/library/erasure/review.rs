@@ -177,10 +177,15 @@ impl Review {
         self.requests.iter().any(Reviewed::is_due)
     }
 
+    /// Iterates over the requests that are due.
+    pub fn due(&self) -> impl Iterator<Item = &Erasure> {
+        let due = self.requests.iter().filter(|request| request.is_due());
+        due.map(|request| &request.held.erasure)
+    }
+
     /// Returns a function that tells whether a request that is due may concern a space.
     pub fn erased_spaces(&self) -> impl Fn(&SpaceName) -> bool + use<> {
-        let due = self.requests.iter().filter(|request| request.is_due());
-        let due: Vec<_> = due.map(|request| request.held.erasure.clone()).collect();
+        let due: Vec<_> = self.due().cloned().collect();
         move |space| due.iter().any(|erasure| erasure.may_affect(space))
     }
 

@@ -19,9 +19,10 @@ use consilience_crdt::model::{
     Snapshot,
 };
 
+use super::founders::found;
 use super::matches::Matches;
 use super::remainders::{Assigned, Remainders};
-use super::run::{BATCH_SIZE, Report, Run};
+use super::run::{BATCH_SIZE, Report, Run, State};
 use super::series::Series;
 use crate::beliefs::{BeliefFilter, EpisodeSource, Groups, cited};
 use crate::platform::environment;
@@ -44,9 +45,16 @@ impl Run<'_> {
         let space = &self.spaces.patterns;
         let tombstone_index = &mut self.state.tombstones;
         let matches = &mut self.state.matches;
+        let founders = &mut self.state.founders;
+        founders.update(space, tombstone_index)?;
+        let mut outdated = BTreeSet::new();
         let known = space.with_beliefs(|patterns, cache| {
+            let leaders = founders.outdated(patterns, &cache.groups).into_keys();
+            outdated.extend(leaders.flat_map(|leader| cache.groups.members(&leader)));
+            // A known match skips the embedding, which a replacement needs.
             matches.take_valid(tombstone_index, |id| {
-                cache.filter.get(patterns, id)?.meaning()
+                let pattern = cache.filter.get(patterns, id)?;
+                pattern.meaning().filter(|_| !outdated.contains(id))
             })
         })?;
 
@@ -59,6 +67,19 @@ impl Run<'_> {
         let mut ignored = IgnoredFields::new();
         let own_replica = space.store.incarnations()?.replica;
         let storing = Arc::new(());
+        let mut replacing = Assigned::new();
+        let erasures = self.filter;
+        let mut offer = |target: &PatternId, new: &model::Observation| {
+            if outdated.contains(target)
+                && !new.episodes.is_empty()
+                && new.embedding().is_some()
+                && !erasures.is_some_and(|filter| filter.has_thinned(new.pattern.as_str()))
+            {
+                replacing
+                    .entry(target.clone())
+                    .or_insert_with(|| new.clone());
+            }
+        };
         let source = space.episode_source();
         let (changes, has_new_meanings) = space.with_beliefs(|patterns, belief_cache| {
             let related = belief_cache.filter.related(patterns, tombstone_index);
@@ -71,6 +92,7 @@ impl Run<'_> {
                 returning: BTreeMap::new(),
                 ignored: &mut ignored,
                 matches,
+                offer: &mut offer,
             };
             assignments.add_repeated(repeated);
             let unassigned = assignments.assign_by_id(checked, &belief_cache.groups);
@@ -109,7 +131,24 @@ impl Run<'_> {
         if holds_evidence && (has_tombstone_updates || has_new_meanings) {
             self.reconcile()?;
         }
+        self.replace_embeddings(&replacing)?;
         Ok(ignored)
+    }
+
+    /// Replaces the embeddings that have lost their founders: see `founders.rs`.
+    fn replace_embeddings(&mut self, observations: &Assigned) -> Result<()> {
+        if observations.is_empty() {
+            return Ok(());
+        }
+        let State {
+            founders,
+            tombstones,
+            ..
+        } = &*self.state;
+        let changes = self.spaces.patterns.with_beliefs(|patterns, cache| {
+            founders.replacements(observations, patterns, cache, tombstones)
+        })?;
+        self.apply_changes(changes).map(drop)
     }
 }
 
@@ -167,6 +206,8 @@ struct Assignments<'a> {
     returning: BTreeMap<PatternId, Vec<PatternId>>,
     ignored: &'a mut IgnoredFields,
     matches: &'a mut Matches,
+    /// Sees each admitted observation with its pattern, before it is merged with others.
+    offer: &'a mut dyn FnMut(&PatternId, &model::Observation),
 }
 
 impl Assignments<'_> {
@@ -296,6 +337,7 @@ impl Assignments<'_> {
     /// Merges an observation into the pattern `id`, keeping the opinion with the most weight and
     /// the latest time.
     fn add(&mut self, id: PatternId, mut new: model::Observation) {
+        (self.offer)(&id, &new);
         new.weight
             .get_or_insert(u32::try_from(new.episodes.len()).unwrap_or(u32::MAX));
         // A label that repeats the engine's id says nothing about a pattern that is described.
@@ -440,11 +482,23 @@ impl Assignments<'_> {
                 }
             }
 
+            // An engine cites only missing episodes, which would leave the embedding no founders.
+            let shown = self.filter.get(self.patterns, &id);
+            let first_embedding = new
+                .description
+                .as_ref()
+                .and_then(|new| new.embedding.as_ref());
+            let founding = shown
+                .zip(first_embedding)
+                .filter(|(shown, _)| new.episodes.is_empty() && !shown.episodes.is_empty())
+                .map(|(shown, embedding)| found(shown, embedding));
+
             let mut divided = series.divide(new, embedding, self.tombstone_index);
             divided.retain(|new| {
                 !new.episodes.is_empty() || new.opinion.is_some() || new.description.is_some()
             });
             changes.extend(divided.into_iter().map(Change::Observe));
+            changes.extend(founding);
         }
         Ok(changes)
     }

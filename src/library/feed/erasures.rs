@@ -1,7 +1,7 @@
 //! Drops the episodes of a report that are erased, deleted, or older than an erasure of the space.
 
-use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -27,6 +27,8 @@ pub struct ErasureFilter {
     pub dropped: Cell<usize>,
     /// The time of the oldest episode that was kept. Undated ones are current.
     pub oldest: Cell<u64>,
+    /// The ids of the observations that have lost an episode here.
+    thinned: RefCell<BTreeSet<String>>,
 }
 
 impl ErasureFilter {
@@ -37,7 +39,14 @@ impl ErasureFilter {
             erasure: space.call(Call::space_erasure)?,
             dropped: Cell::new(0),
             oldest: milliseconds(environment::now()).into(),
+            thinned: RefCell::default(),
         })
+    }
+
+    /// Whether an observation with this id has cited an episode that was dropped. Its embedding may
+    /// derive from that episode.
+    pub fn has_thinned(&self, id: &str) -> bool {
+        self.thinned.borrow().contains(id)
     }
 
     /// Filters the episodes of each observation, and drops those of which nothing may be stored.
@@ -61,7 +70,7 @@ impl ErasureFilter {
                 size += next.episodes.len();
                 batch.push(next);
             }
-            Some(drop_deleted(batch, space))
+            Some(self.drop_deleted(batch, space))
         };
         std::iter::from_fn(next_batch).flatten_ok()
     }
@@ -90,17 +99,27 @@ impl ErasureFilter {
             .retain(|id| is_kept(times.get(id).copied().or(new.at)));
         self.dropped
             .set(self.dropped.get() + count - new.episodes.len());
-        !new.episodes.is_empty() && self.erased.filter(&mut new.episodes)
+        self.erased.filter(&mut new.episodes);
+        self.note_thinned(new, count);
+        !new.episodes.is_empty()
     }
-}
 
-fn drop_deleted(mut batch: Vec<Observation>, space: &Space) -> Result<Vec<Observation>> {
-    let episodes = batch.iter().flat_map(|new| &new.episodes);
-    let deleted = space.deleted_among(episodes.cloned().collect())?;
-    batch.retain_mut(|new| {
-        let had_none = new.episodes.is_empty();
-        new.episodes.retain(|episode| !deleted.contains(episode));
-        had_none || !new.episodes.is_empty()
-    });
-    Ok(batch)
+    fn drop_deleted(&self, mut batch: Vec<Observation>, space: &Space) -> Result<Vec<Observation>> {
+        let episodes = batch.iter().flat_map(|new| &new.episodes);
+        let deleted = space.deleted_among(episodes.cloned().collect())?;
+        batch.retain_mut(|new| {
+            let count = new.episodes.len();
+            new.episodes.retain(|episode| !deleted.contains(episode));
+            self.note_thinned(new, count);
+            count == 0 || !new.episodes.is_empty()
+        });
+        Ok(batch)
+    }
+
+    /// Records an observation that has some of its `count` episodes left, but not all.
+    fn note_thinned(&self, new: &Observation, count: usize) {
+        if (1..count).contains(&new.episodes.len()) {
+            self.thinned.borrow_mut().insert(new.pattern.clone());
+        }
+    }
 }

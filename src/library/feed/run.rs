@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use consilience_crdt::model::{Actor, Change, PatternId};
 
 use super::erasures::ErasureFilter;
+use super::founders::Founders;
 use super::matches::Matches;
 use crate::deletion::EngineWrites;
 use crate::process::Call;
@@ -39,6 +40,7 @@ pub struct State {
     /// and added again.
     pub generation: Option<u32>,
     pub matches: Matches,
+    pub founders: Founders,
     /// The writes of this feed, as last reported to the store.
     pub recorded: Option<EngineWrites>,
 }
@@ -54,6 +56,9 @@ pub struct Run<'a> {
 }
 
 /// The outcome of [`Feed::report`](crate::Feed::report).
+///
+/// It serializes as an object with its public fields. Each refusal has the keys `pattern` and
+/// `error`, which is the message.
 #[derive(Clone, PartialEq, Debug, Default)]
 #[non_exhaustive]
 #[must_use = "some patterns may have been refused"]
@@ -153,7 +158,10 @@ impl Report {
         let is_accepted = result.is_ok();
         match (change, result) {
             (_, Err(error)) => self.refused.push((change.pattern().to_string(), error)),
-            (Change::Observe(_) | Change::CiteMissing(..), Ok(Some(_))) => {
+            (
+                Change::Observe(_) | Change::CiteMissing(..) | Change::ReplaceEmbedding(_),
+                Ok(Some(_)),
+            ) => {
                 self.ids.insert(change.pattern().clone());
                 self.changed = self.ids.len();
             }

@@ -16,7 +16,9 @@ use super::run::Report;
 use crate::beliefs::{BeliefSummaries, BeliefSummary};
 use crate::platform::environment;
 use crate::store::{FeedCounters, Observation, Space};
-use crate::writer::{Cursor, ErrorKind, ErrorReason, Result, lock, milliseconds, unless_dropped};
+use crate::writer::{
+    Cursor, Error, ErrorKind, ErrorReason, Result, lock, milliseconds, unless_dropped,
+};
 
 /// Stores the reports of an engine, and lists the beliefs of all nodes. Listing never fails.
 pub struct ServedBeliefs {
@@ -58,8 +60,8 @@ struct Cache {
     /// Whether the space has changed since the last attempt to store `unsaved`. That suggests that
     /// the disk has free space again.
     is_retry_due: bool,
-    /// Whether the latest read failed, so that an outage is logged only once.
-    is_failing: bool,
+    /// The error of the latest read, if it failed. An outage is logged only once.
+    failure: Option<Error>,
     reported_at: Option<SystemTime>,
 }
 
@@ -125,6 +127,36 @@ impl ServedBeliefs {
             cache.listing.clone(),
             updated_at.unwrap_or_else(environment::now),
         )
+    }
+
+    /// Like [`ServedBeliefs::current`], but fails instead of listing cached beliefs, too few, or
+    /// none while it may not serve any.
+    pub fn complete(&self) -> Result<Arc<Listing>> {
+        let space = &self.reader.spaces.patterns;
+        // Asked first, so that a space that arrives meanwhile is not taken for an empty one.
+        let may_be_empty = !space.exists()? && !space.store.awaits_first_sync()?;
+        let mut cache = lock(&self.cache);
+        self.refresh(&mut cache);
+        if let Some(error) = &cache.failure {
+            return Err(error.clone());
+        }
+        let listing = cache.listing.clone();
+        let is_served = cache.stored.is_some();
+        drop(cache);
+
+        if is_served {
+            space.check_complete()?;
+            return Ok(listing);
+        }
+        space.store.check_not_dropping(&space.name)?;
+        if may_be_empty && !space.store.maintenance().may_lack_spaces()? {
+            return Ok(listing);
+        }
+        let message = format!(
+            "the beliefs of \"{}\" are not ready: this node does not know yet which were removed",
+            space.name
+        );
+        Err(Error::new(ErrorKind::Busy, message))
     }
 
     /// Keeps a later read that fails from serving the beliefs that were read last.
@@ -237,11 +269,11 @@ impl ServedBeliefs {
         if matches!(current, Ok(None)) {
             cache.set_unsaved(Vec::new());
         }
-        if let (Err(error), false) = (&current, cache.is_failing) {
+        if let (Err(error), None) = (&current, &cache.failure) {
             tracing::error!(space, %error, "cannot read the beliefs; serving the cached ones");
         }
-        cache.is_failing = current.is_err();
-        if cache.is_failing {
+        cache.failure = current.as_ref().err().cloned();
+        if cache.failure.is_some() {
             let Space { store, name, .. } = &self.feed.spaces.patterns;
             store.count(name, |counters| counters.read_failures += 1);
         }

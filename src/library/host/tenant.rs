@@ -1,5 +1,7 @@
 //! [`Tenant`]: the reports and beliefs of one space of a host.
 
+mod deletions;
+
 use std::collections::{BTreeSet, BinaryHeap};
 use std::fmt;
 use std::sync::Arc;
@@ -12,7 +14,6 @@ use super::caches::Caches;
 use super::shared::Shared;
 use crate::beliefs::{BeliefCache, BeliefSummary};
 use crate::feed::{Feed, Report, ServedBeliefs, with_suffix};
-use crate::process::NetworkCall;
 use crate::search::Keywords;
 use crate::store::{BeliefHit, Observation, Space};
 use crate::tombstone::Tombstones;
@@ -25,9 +26,9 @@ const SUFFIX_DIGITS: usize = 8;
 
 /// The replicated beliefs of one tenant. Returned by [`Host::tenant`](crate::Host::tenant).
 ///
-/// [`report`](Self::report) and [`forget`](Self::forget) wait until their changes are durable. The
-/// other methods read memory, after loading the patterns that have changed since the last call.
-/// They change no data, and take no lock that is held across a commit. No method waits for a peer.
+/// Reports and deletions wait until their changes are durable, and only erasures wait for a peer.
+/// The other methods read memory, after loading the patterns that have changed since the last call.
+/// They change no data, and take no lock that is held across a commit.
 ///
 /// A read can still wait for a write to the disk in these cases:
 ///
@@ -44,7 +45,7 @@ const SUFFIX_DIGITS: usize = 8;
 /// **lists none if that fails.** Until then, the metrics keep their last counts of its beliefs and
 /// conflicts.
 ///
-/// A tenant that was dropped from this node has no beliefs, and ignores reports and deletions
+/// A tenant that was dropped from this node has no beliefs, ignores reports and refuses deletions
 /// until it is added again. Clones are cheap.
 #[derive(Clone)]
 pub struct Tenant {
@@ -55,7 +56,7 @@ pub struct Tenant {
 impl fmt::Debug for Tenant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tenant")
-            .field("name", &self.caches.space.name())
+            .field("name", &self.name())
             .finish_non_exhaustive()
     }
 }
@@ -69,6 +70,11 @@ impl Tenant {
         });
         shared.keep_up(caches.clone());
         Ok(Self { caches, shared })
+    }
+
+    /// Returns the name of the tenant, which is that of its space.
+    pub fn name(&self) -> &str {
+        self.caches.space.name()
     }
 
     /// Stores what is new in a consolidation run, which may repeat the engine's entire state.
@@ -105,9 +111,19 @@ impl Tenant {
     /// Do not substitute the engine's own patterns for an empty result, because they include those
     /// that were removed. A new store with configured peers has no beliefs until its first sync.
     /// If the store cannot be read, this logs and counts the error, and returns the last result
-    /// that is still in memory.
+    /// that is still in memory. [`try_beliefs`](Self::try_beliefs) fails in both cases.
     pub fn beliefs(&self) -> Arc<[Arc<BeliefSummary>]> {
         self.using(|caches| caches.feed.current().0.with_episodes.clone())
+    }
+
+    /// Like [`beliefs`](Self::beliefs), but an empty list means that there are none. Serve an error
+    /// with HTTP status 503, and without its message, which can name a path.
+    ///
+    /// Fails with [`ErrorKind::Busy`] while this node does not know which beliefs were removed, as
+    /// before its first sync, and with [`ErrorKind::Closed`] if the tenant was dropped from it. Any
+    /// other error means that the store cannot be read, or has lost patterns of the tenant.
+    pub fn try_beliefs(&self) -> Result<Arc<[Arc<BeliefSummary>]>> {
+        self.using(|caches| Ok(caches.feed.complete()?.with_episodes.clone()))
     }
 
     /// Returns the one of [`beliefs`](Self::beliefs) that has this id, or had it before a merge.
@@ -177,33 +193,6 @@ impl Tenant {
         })?;
         hits.retain(|hit| hit.score >= threshold);
         Ok(hits)
-    }
-
-    /// [Retracts](crate::Maintenance::retract_episodes) deleted episodes from all beliefs, on all
-    /// nodes and **for good.** Skips the ids that nothing can cite, such as those above 256 bytes.
-    ///
-    /// Returns `false` and logs a warning if the deletion cannot reach other nodes: **repeat the
-    /// call on a node that has the tenant.** That happens if the tenant was dropped from this node,
-    /// if this node is in a cluster and does not replicate the tenant, or if its log is damaged. In
-    /// the last two cases, the deletion still applies here.
-    pub fn forget<E: AsRef<str>>(&self, episodes: impl IntoIterator<Item = E>) -> Result<bool> {
-        let Space { store, name, .. } = &self.caches.space;
-        let citable = episodes
-            .into_iter()
-            .flat_map(|id| EpisodeId::new(id.as_ref()));
-        self.write(|| {
-            let can_leave = store.maintenance().retract_episodes(name, citable)?;
-            self.caches.feed.discard_cache();
-            if !can_leave {
-                return Ok(false);
-            }
-
-            let is_local = store.network(&NetworkCall::keeps_local(name.clone()))?;
-            if is_local {
-                tracing::warn!(space = %name, "a deletion stays on this node, which does not replicate the space");
-            }
-            Ok(!is_local)
-        })
     }
 
     /// Does now what the host's background thread would do for this tenant.

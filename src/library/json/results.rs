@@ -6,7 +6,9 @@ use consilience_crdt::model::{EpisodeId, Label, Metadata, Pattern, PatternId, Su
 use jiff::Timestamp;
 use serde::{Serialize, Serializer};
 
-use crate::store::{Change, Hit};
+use crate::beliefs::BeliefSummary;
+use crate::feed::Report;
+use crate::store::{BeliefHit, Change, Hit};
 
 /// A view of a [`Pattern`] that serializes only what an application can read. [`Hit`] and
 /// [`Change`] serialize their patterns in this form.
@@ -95,5 +97,87 @@ impl Serialize for Change {
             Self::Reset => PlainChange::Reset,
         };
         change.serialize(serializer)
+    }
+}
+
+#[derive(Serialize)]
+#[serde(rename = "BeliefSummary")]
+struct PlainBelief<'a> {
+    id: &'a str,
+    patterns: Vec<&'a PatternId>,
+    episode_count: usize,
+    sample: &'a BTreeSet<EpisodeId>,
+    confidence: Option<Summary>,
+    strength: Option<Summary>,
+    label: Option<&'a Label>,
+    text: Option<&'a str>,
+    metadata: Option<&'a Metadata>,
+    embedding: Option<&'a [f32]>,
+    last_observed: Option<Timestamp>,
+}
+
+impl Serialize for BeliefSummary {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let pattern = PlainPattern::from(&self.pattern);
+        let belief = PlainBelief {
+            id: self.id(),
+            patterns: self.patterns().collect(),
+            episode_count: self.episode_count,
+            sample: pattern.episodes,
+            confidence: pattern.confidence,
+            strength: pattern.strength,
+            label: pattern.label,
+            text: self.text(),
+            metadata: pattern.metadata,
+            embedding: pattern.embedding,
+            last_observed: pattern.last_observed,
+        };
+        belief.serialize(serializer)
+    }
+}
+
+#[derive(Serialize)]
+#[serde(rename = "BeliefHit")]
+struct PlainBeliefHit<'a> {
+    belief: &'a BeliefSummary,
+    score: f32,
+}
+
+impl Serialize for BeliefHit {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let hit = PlainBeliefHit {
+            belief: &self.belief,
+            score: self.score,
+        };
+        hit.serialize(serializer)
+    }
+}
+
+#[derive(Serialize)]
+#[serde(rename = "Report")]
+struct PlainReport<'a> {
+    changed: usize,
+    refused: Vec<Refusal<'a>>,
+    before_erasure: usize,
+}
+
+#[derive(Serialize)]
+struct Refusal<'a> {
+    pattern: &'a str,
+    error: String,
+}
+
+impl Serialize for Report {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let refused = self.refused.iter().map(|(pattern, error)| Refusal {
+            pattern,
+            error: error.to_string(),
+        });
+        let report = PlainReport {
+            changed: self.changed,
+            refused: refused.collect(),
+            before_erasure: self.before_erasure,
+        };
+        report.serialize(serializer)
     }
 }

@@ -43,7 +43,7 @@ use crate::writer::{
 
 /// The version of the encoding of all calls and results. A test in `calls/encoding.rs` fails if
 /// the encoding changes while this number does not.
-pub const VERSION: u32 = 9;
+pub const VERSION: u32 = 10;
 
 /// A call whose result has the type `T`.
 pub struct Request<T> {
@@ -183,6 +183,12 @@ calls! {
     deleted_among = DeletedAmong(space: SpaceName, episodes: Vec<String>)
         -> BTreeSet<String>, Read, LONG, encode, Nothing
         => writer.deleted_among_reported(&space, &episodes)?;
+    /// Returns the founders of each pattern, given those that it had before.
+    founders = Founders(space: SpaceName, patterns: Vec<(PatternId, BTreeSet<EpisodeId>)>)
+        -> Vec<Option<BTreeSet<EpisodeId>>>, Read, LONG, encode, Nothing
+        => writer.inspect(&space, move |replica| {
+            patterns.iter().map(|(id, known)| replica.founders(id, known)).collect()
+        })?;
     /// Returns the number of distinct episodes in each group of patterns.
     count_episodes = CountEpisodes(space: SpaceName, groups: Vec<Vec<PatternId>>)
         -> Vec<usize>, Read, SHORT, encode, state(space)

@@ -7,11 +7,11 @@ use consilience_crdt::model::{Pattern, PatternId, Snapshot};
 
 use super::inspector::Inspector;
 use super::snapshot::Episodes;
-use super::space::Space;
+use super::space::{Space, parse_ids};
 use crate::beliefs::{BeliefCache, BeliefSummaries, Beliefs, Overlaps, Unread};
 use crate::deletion::Shows;
 use crate::process::Call;
-use crate::tombstone::{Overrides, Related, Threshold, TombstoneIndex, Tombstones};
+use crate::tombstone::{BY_MEANING, Overrides, Related, Threshold, TombstoneIndex, Tombstones};
 use crate::writer::{ErrorKind, Result};
 
 impl Space {
@@ -35,6 +35,37 @@ impl Space {
         let beliefs =
             self.with_cache(Episodes::Listed, |patterns, cache| cache.beliefs(patterns))?;
         self.if_complete(beliefs)
+    }
+
+    /// Returns the patterns of the current or removed belief that has the pattern `id`, or had that
+    /// id. Empty if there is none.
+    #[doc(hidden)]
+    pub fn belief_patterns(&self, id: &str) -> Result<Vec<PatternId>> {
+        let beliefs = self.summaries()?;
+        if let Some(belief) = beliefs.get(id) {
+            return Ok(belief.patterns().cloned().collect());
+        }
+        // A pattern that has returned belongs to a current belief.
+        let mut removed = self.trash().removed_belief(id)?;
+        removed.retain(|other| beliefs.get(other.as_str()).is_none());
+        Ok(removed)
+    }
+
+    /// Returns the patterns that would keep the beliefs of `ids` alive without them. Empty unless
+    /// an engine reports by meaning, for which the belief is the unit.
+    #[doc(hidden)]
+    pub fn rest_of_beliefs(&self, ids: &[String]) -> Result<BTreeSet<PatternId>> {
+        if !matches!(self.tombstone(BY_MEANING), Ok(Some(_))) {
+            return Ok(BTreeSet::new());
+        }
+        let taken = self.with_continuations(parse_ids(ids)?)?;
+        let summaries = self.summaries()?;
+        let beliefs = ids.iter().filter_map(|id| summaries.get(id));
+        let patterns = beliefs.flat_map(|belief| belief.patterns());
+        Ok(patterns
+            .filter(|id| !taken.contains(*id))
+            .cloned()
+            .collect())
     }
 
     /// Like [`Inspector::belief_summaries`], even before the first sync.

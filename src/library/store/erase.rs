@@ -19,7 +19,7 @@ use crate::platform::environment;
 use crate::process::ErasedNode;
 use crate::process::{Call, NetworkCall};
 use crate::tombstone::{Erased, ErasedHeader, Extent, NewMark, SharedEpisodes, is_sentinel};
-use crate::writer::{Error, ErrorKind, Removed, Result, milliseconds, random};
+use crate::writer::{Error, ErrorKind, ErrorReason, Removed, Result, milliseconds, random};
 
 /// How often [`Space::erase`] polls for nodes that have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -145,6 +145,18 @@ impl Space {
         Ok(nodes)
     }
 
+    /// Erases the bytes of the episodes that were deleted so far.
+    pub(super) fn erase_deleted(&self, timeout: Duration) -> Result<Vec<ErasedNode>> {
+        let mut erasure = Erasure::new(Erasure::keys_for_deleted(&self.name))?;
+        for (space, versions) in self.versions_with_tombstones()? {
+            erasure.add_events(&space, &model::Versions::default(), &versions.0);
+        }
+        let requests = self.carry_out(erasure);
+        let requests = requests
+            .map_err(|error| error.context("the episodes are deleted, but not erased yet"))?;
+        self.wait_for_nodes(&requests, timeout, || Ok(false))
+    }
+
     /// Removes all patterns and tombstones.
     fn remove_everything(&self) -> Result<()> {
         let (mark, _) = self.begin_mark(&BTreeSet::new(), Extent::Space)?;
@@ -262,8 +274,17 @@ impl Space {
     }
 
     /// Whether the log of the tombstones is damaged, so that healthy nodes do not merge them.
-    pub(super) fn has_damaged_tombstones(&self) -> Result<bool> {
+    fn has_damaged_tombstones(&self) -> Result<bool> {
         self.tombstone_space().call(Call::has_damaged_log)
+    }
+
+    /// Fails if healthy nodes may refuse the records of what this node has just deleted.
+    pub(crate) fn check_removals_leave(&self) -> Result<()> {
+        if !self.has_damaged_tombstones()? {
+            return Ok(());
+        }
+        let why = "its log is damaged, so repeat the deletion on a healthy node";
+        Err(Error::deleted_only_here(ErrorKind::Damaged, why))
     }
 
     /// Waits until the connected nodes have completed the requests, or until `has_reappeared` finds
@@ -280,7 +301,8 @@ impl Space {
                  repeat it on a healthy node, or finish `consilience repair` here and erase again",
                 self.name
             );
-            return Err(Error::new(ErrorKind::Damaged, message));
+            let error = Error::new(ErrorKind::Damaged, message);
+            return Err(error.with_reason(ErrorReason::DeletedOnlyHere));
         }
         let strays = self.store.maintenance().stray_files()?;
         if let Some(first) = strays.first() {

@@ -16,8 +16,8 @@ use super::format0;
 use super::handle::Store;
 use super::space::parse_ids;
 use crate::process::{Call, ErasedNode, Incarnations};
+use crate::writer::Result;
 use crate::writer::{Damage, milliseconds};
-use crate::writer::{ErrorReason, Result};
 
 /// The operations that keep a store healthy, returned by [`Store::maintenance`].
 #[derive(Clone, Debug)]
@@ -122,38 +122,44 @@ impl Maintenance<'_> {
     /// No read shows the episodes or their [quotes](crate::Observation::quote) again, whatever
     /// cites them now or later: an engine, a manual write, a restored pattern, or a node that was
     /// away. A pattern that only engines have written disappears with its last episode. The bytes
-    /// leave a node's files when it is [compacted](Self::compact), or the pattern or the space is
-    /// erased.
+    /// leave a node's files when it is [compacted](Self::compact), or the pattern, the space or
+    /// [the episode](Self::erase_episodes) is erased.
     ///
-    /// Creates the space if it is missing. Returns `false` and changes nothing if it was dropped
-    /// from this node: repeat the call on a node that has it. Also returns `false` if the log of
-    /// its tombstones is damaged. The deletion then applies here, but may not leave this node
-    /// before its repair has ended.
+    /// Creates the space if it is missing, and returns `true`. If the space was dropped from this
+    /// node, the call fails with [`SpaceDropped`](crate::ErrorReason::SpaceDropped) and changes
+    /// nothing: repeat it on a node that has the space. If the log of its tombstones is damaged,
+    /// the deletion applies here, and the call fails with
+    /// [`DeletedOnlyHere`](crate::ErrorReason::DeletedOnlyHere).
     pub fn retract_episodes<E: AsRef<str>>(
         &self,
         space: impl AsRef<str>,
         episodes: impl IntoIterator<Item = E>,
     ) -> Result<bool> {
         let episodes: BTreeSet<_> = parse_ids(episodes)?;
-        let space = match self.store.space(space) {
-            Err(error) if error.reason() == Some(ErrorReason::SpaceDropped) => {
-                tracing::warn!(%error, "other nodes may still cite a deleted episode");
-                return Ok(false);
-            }
-            space => space?,
-        };
+        let space = self.store.space(space)?;
         if !episodes.is_empty() {
             space.call(|space| Call::retract_episodes(space, episodes))?;
         }
-        if space.has_damaged_tombstones()? {
-            tracing::warn!(
-                space = %space.name(),
-                "a deletion may stay on this node, whose log is damaged: repeat it on a healthy node, \
-                 and run `consilience repair` here"
-            );
-            return Ok(false);
-        }
+        space.check_removals_leave()?;
         Ok(true)
+    }
+
+    /// [Retracts](Self::retract_episodes) episodes, and erases their ids and quotes from the disks
+    /// of all nodes. Use it to delete a person.
+    ///
+    /// Every node that has the space rewrites its log, which drops the history of all patterns.
+    /// The call waits for the nodes and reports them as [`Space::erase`](crate::Space::erase) does.
+    /// It erases no text that is not a [quote](crate::Observation::quote), no label and no
+    /// embedding of a pattern that has other episodes left.
+    pub fn erase_episodes<E: AsRef<str>>(
+        &self,
+        space: impl AsRef<str>,
+        episodes: impl IntoIterator<Item = E>,
+        timeout: Duration,
+    ) -> Result<Vec<ErasedNode>> {
+        self.store.cluster().check_released()?;
+        self.retract_episodes(&space, episodes)?;
+        self.store.existing_space(space)?.erase_deleted(timeout)
     }
 
     /// Keeps the search indexes up to date on a background thread, so that the first search of a

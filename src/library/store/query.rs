@@ -57,7 +57,7 @@ pub struct Hit {
     pub score: f32,
 }
 
-/// A result of [`QueryBuilder::beliefs`].
+/// A result of [`QueryBuilder::beliefs`]. It serializes as `{"belief": …, "score": …}`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct BeliefHit {

@@ -82,7 +82,7 @@ impl Store {
         let name = SpaceName::new(name.as_ref())?;
         if name.is_hidden() {
             self.check_not_dropping(&name)?;
-            return Err(Error::no_space(&name, &self.spaces()?));
+            return Err(Error::no_space(&name));
         }
 
         self.check_exists(&name)?;

@@ -200,7 +200,10 @@ impl Erased {
             let is_readded = self.readded_to(pattern);
             let episodes = &mut shown.episodes;
             episodes.retain(|episode| !is_readded(episode.as_str()));
-            if episodes.is_empty() && !pattern.sources.has_manual_writes {
+            if self.is_emptied_by_deletions(pattern) && pattern.sources.has_manual_writes {
+                // A restore has brought it back, so its manual entries are an engine's.
+                *visible = None;
+            } else if episodes.is_empty() && !pattern.sources.has_manual_writes {
                 *visible = manual_opinion(pattern);
             }
         }

@@ -302,7 +302,7 @@ impl Erased {
     /// single node may have retracted the last episode, and some patterns never had one.
     pub fn is_emptied_by_deletions(&self, pattern: &Pattern) -> bool {
         pattern.episode_count() == 0
-            && !pattern.sources.has_manual_writes
+            && !pattern.sources.is_described_manually()
             && self.had_episodes_deleted(&pattern.id)
     }
 }

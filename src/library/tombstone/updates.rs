@@ -75,7 +75,7 @@ pub fn updates_for(change: &Change, at: u64, source: &mut impl Source, nonce: u6
         Change::CiteMissing(id, episodes) | Change::CiteAgain(id, episodes) => {
             updates = write_updates(source, id, episodes, None, nonce).unwrap_or_default();
         }
-        Change::Withdraw(_) | Change::Undo(..) => {}
+        Change::Withdraw(_) | Change::Undo(..) | Change::ReplaceEmbedding(_) => {}
     }
     updates
 }

@@ -125,7 +125,7 @@ impl<'a> Restorable<'a> {
         }
 
         let is_thinned = self.drop_deleted(&mut pattern)?;
-        let is_derived = pattern.episodes.is_empty() && !pattern.sources.has_manual_writes;
+        let is_derived = pattern.episodes.is_empty() && !pattern.sources.is_described_manually();
         if is_derived
             && (is_thinned || self.destination.erased().had_episodes_deleted(&pattern.id))
             && !self.is_continued(&pattern.id)?

@@ -9,8 +9,6 @@ use consilience_crdt::model::{Invalid, SpaceName};
 use consilience_crdt::replica;
 use serde::{Deserialize, Serialize};
 
-use crate::spaces::list_spaces;
-
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// An error from a store operation. The message describes the problem, [`Error::kind`] classifies
@@ -105,10 +103,13 @@ pub enum ErrorReason {
     /// The store was copied or restored, and syncs with nothing until it is
     /// [released](crate::Cluster::release).
     StoreCopied,
+    /// A deletion has applied on this node, but may not reach the others, because this node is
+    /// damaged or does not replicate the space. Repeat it on another node.
+    DeletedOnlyHere,
 }
 
 impl ErrorReason {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::StoreInUse,
         Self::ProcessSuspended,
         Self::ProcessTooOld,
@@ -122,6 +123,7 @@ impl ErrorReason {
         Self::SpaceDropped,
         Self::OtherKey,
         Self::StoreCopied,
+        Self::DeletedOnlyHere,
     ];
 
     /// Returns a name that is stable across versions, such as `disk_full`.
@@ -140,6 +142,7 @@ impl ErrorReason {
             Self::SpaceDropped => "space_dropped",
             Self::OtherKey => "other_key",
             Self::StoreCopied => "store_copied",
+            Self::DeletedOnlyHere => "deleted_only_here",
         }
     }
 
@@ -200,17 +203,17 @@ impl Error {
         }
     }
 
-    pub(crate) fn no_space<'a>(
-        name: &SpaceName,
-        known: impl IntoIterator<Item = &'a SpaceName>,
-    ) -> Self {
-        let mut known = list_spaces(known.into_iter().filter(|name| !name.is_internal()));
-        if known.is_empty() {
-            known = "none".into();
-        }
-
-        let message = format!("no space \"{name}\" in this store (it has: {known})");
+    /// Names no other space, because a server may pass the message on to one tenant.
+    pub(crate) fn no_space(name: &SpaceName) -> Self {
+        let message = format!("no space \"{name}\" in this store");
         Self::new(ErrorKind::NotFound, message)
+    }
+
+    /// The error for a deletion that has applied here, but may reach no other node, and `why`.
+    pub(crate) fn deleted_only_here(kind: ErrorKind, why: &str) -> Self {
+        let message =
+            format!("the deletion has applied on this node, but may not reach the others: {why}");
+        Self::new(kind, message).with_reason(ErrorReason::DeletedOnlyHere)
     }
 
     /// Returns the category of this error.

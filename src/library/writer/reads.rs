@@ -58,12 +58,7 @@ impl Writer {
         }
 
         self.check_not_dropped(name)?;
-        if name.is_hidden() {
-            // Many reads probe for a tombstone space, and must not pay for a list of all spaces.
-            let message = format!("no space \"{name}\" in this store");
-            return Err(Error::new(ErrorKind::NotFound, message));
-        }
-        Err(Error::no_space(name, views.keys()))
+        Err(Error::no_space(name))
     }
 
     /// Fails if the space has been dropped since `view` was taken. Call it after a read, which may

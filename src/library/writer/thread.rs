@@ -144,7 +144,7 @@ impl WriterThread {
         self.check_open()?;
         if !self.replicas.contains_key(name) {
             lock(&self.shared.restrictions).check_not_dropped(name)?;
-            return Err(Error::no_space(name, self.replicas.keys()));
+            return Err(Error::no_space(name));
         }
 
         self.touched_spaces.insert(name.clone());

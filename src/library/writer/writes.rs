@@ -190,8 +190,11 @@ impl Writer {
     /// Removes what engines have written to a pattern, unless it has episodes again.
     pub fn undo_if_without_episodes(&self, space: SpaceName, id: PatternId) -> Result<()> {
         self.wait(OWN_COMMIT, move |writer| {
-            if writer.replica(&space)?.entries(&id)?.episodes().is_empty() {
-                writer.write(&space, &[(Change::Undo(id, BTreeSet::new()), 0)])?;
+            let entries = writer.replica(&space)?.entries(&id)?;
+            if entries.episodes().is_empty() {
+                let dots = entries.iter().map(|(dot, _)| dot);
+                let dots = dots.filter(|dot| entries.is_from_engine(dot)).cloned();
+                writer.write(&space, &[(Change::Undo(id, dots.collect()), 0)])?;
             }
             Ok(())
         })

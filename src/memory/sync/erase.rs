@@ -191,6 +191,16 @@ impl Memory {
         Erased::report(space, ids, |ids| erase_other_patterns(space, ids, timeout))
     }
 
+    /// Deletes episodes from the space, and erases them.
+    #[doc(hidden)] // for the command line
+    pub fn erase_episodes(&self, episodes: &[String], timeout: Duration) -> Result<Erased> {
+        let space = self.space();
+        let maintenance = space.store().maintenance();
+        Erased::report(space, Vec::new(), |_| {
+            Ok(maintenance.erase_episodes(space.name(), episodes, timeout)?)
+        })
+    }
+
     /// Erases everything that the space has held, along with the pins of its facts in the user's
     /// `personal` store, and the paths of the files that were imported into it.
     #[doc(hidden)] // for the command line and Python

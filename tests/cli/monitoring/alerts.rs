@@ -9,10 +9,14 @@ use std::io::{self, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::scope;
 
+use consilience::platform::environment::{self, Environment};
 use consilience::spaces::STORED_SPACES_WARNING;
+use consilience::{ConnectionSettings, Host, Observation};
+use consilience_memory::web;
 use itertools::Itertools;
 use tempfile::TempDir;
 
@@ -33,13 +37,14 @@ type Scenario = fn(&Node, &Node);
 
 /// The scenarios, with the seconds between two scrapes of their node. That is also the timeout of a
 /// scrape. The full page of `many_spaces` has 160,000 series, and gets Prometheus's default.
-const SCENARIOS: [(Scenario, u32); 7] = [
+const SCENARIOS: [(Scenario, u32); 8] = [
     (failing_remote, 1),
     (damaged_log, 1),
     (full_disk, 1),
     (slow_disk, 1),
     (missing_peer, 1),
     (outdated_peer, 1),
+    (failing_engine, 1),
     (many_spaces, 10),
 ];
 
@@ -128,6 +133,45 @@ fn failing_remote(node: &Node, _: &Node) {
     node.fires("ConsilienceUnhealthy");
     fs::rename(&away, &folder).unwrap();
     ok(store, &["sync"]);
+    node.has_no_alerts();
+}
+
+fn failing_engine(node: &Node, _: &Node) {
+    #[derive(Default)]
+    struct Disk(AtomicBool);
+
+    impl Environment for Disk {
+        fn before_log_change(&self, _: usize) -> io::Result<()> {
+            if self.0.load(Ordering::Relaxed) {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            Ok(())
+        }
+    }
+
+    let disk = Arc::new(Disk::default());
+    environment::enter(disk.clone());
+    let host = Host::open(node.store(), "", &ConnectionSettings::default()).unwrap();
+    let mut options = web::Options::new(http_address(node.number).parse().unwrap());
+    options.token = Some(TOKEN.into());
+    let _server = web::Server::start(host.store(), &node.store(), "engine", options).unwrap();
+    let tenant = host.tenant("acme").unwrap();
+    let report = |episode: &str| {
+        let rain = Observation::new("rain").episodes([episode]).vector(&[1.0]);
+        tenant.report([rain], |_| None)
+    };
+    assert_eq!(report("first").unwrap().changed, 1);
+    node.has_no_alerts();
+
+    assert_eq!(report(&"long".repeat(100)).unwrap().refused.len(), 1);
+    node.fires("ConsiliencePatternsRefused");
+    node.has_no_alerts();
+
+    disk.0.store(true, Ordering::Relaxed);
+    report("second").unwrap_err();
+    node.fires("ConsilienceReportsFailing");
+    disk.0.store(false, Ordering::Relaxed);
+    assert_eq!(report("third").unwrap().changed, 1);
     node.has_no_alerts();
 }
 
@@ -373,7 +417,7 @@ impl Prometheus {
         fs::write(folder.path().join("config.yml"), config).unwrap();
         fs::write(
             folder.path().join("alerts.yml"),
-            rules.replace("[5m]", "[10s]"),
+            rules.replace("[5m]", "[10s]").replace("[15m]", "[10s]"),
         )
         .unwrap();
         fs::write(folder.path().join("http.token"), TOKEN).unwrap();

@@ -387,3 +387,66 @@ fn erasing_asks_before_it_ends_a_removal_forever() {
     );
     assert!(ok(store, &["removed"]).contains("forever"));
 }
+
+/// Stores one belief of two patterns, `on-a` and `on-b`, as two servers would.
+fn report_twice(store: &Path) {
+    let space = Store::open(store).unwrap().space("default").unwrap();
+    let other = Store::in_memory().unwrap().space("default").unwrap();
+    for (space, id, slope) in [(&space, "on-a", 0.1), (&other, "on-b", 0.2)] {
+        let pattern = Observation::new(id).episodes([format!("{id}-1"), format!("{id}-2")]);
+        let feed = space.feed("engine").unwrap().by_meaning().unwrap();
+        let report = feed.report([pattern.vector(&[1.0, slope]).confidence(0.8)]);
+        assert_eq!(report.unwrap().changed, 1);
+    }
+    let versions = space.replication().versions().unwrap();
+    let events = other.replication().events_since(&versions).unwrap();
+    space.replication().apply(&events).unwrap();
+}
+
+#[test]
+fn no_command_takes_a_part_of_an_engines_belief_unnoticed() {
+    for command in [&["remove", "--forever"][..], &["erase"], &["remove"]] {
+        for (option, left) in [("--belief", 0), ("--force", 1), ("on-b", 0)] {
+            let store = tempfile::tempdir().unwrap();
+            let store = store.path();
+            report_twice(store);
+            let part = [command, &["on-a"]].concat();
+            if command == ["remove"] {
+                let message = String::from_utf8(run(store, &part).stderr).unwrap();
+                assert!(
+                    message.contains("on-b") && message.contains("--belief"),
+                    "{message}"
+                );
+                break;
+            }
+            assert!(fails(store, 1, &part).contains("on-b"));
+            assert_eq!(ok(store, &["--json", "ls"]).lines().count(), 2);
+            ok(store, &[&part[..], &[option]].concat());
+            let listed = run(store, &["--json", "ls"]).stdout;
+            assert_eq!(String::from_utf8(listed).unwrap().lines().count(), left);
+        }
+    }
+}
+
+#[test]
+fn get_explains_a_belief_and_erase_takes_its_episodes() {
+    let store = tempfile::tempdir().unwrap();
+    let store = store.path();
+    report_twice(store);
+    let shown = ok(store, &["get", "--belief", "on-b"]);
+    assert!(
+        shown.contains("on-a-1") && shown.contains("on-b-2"),
+        "{shown}"
+    );
+    assert_eq!(shown.matches("confidence 0.800 with weight 2").count(), 2);
+
+    let nodes = ok(store, &["--json", "erase", "--episode", "on-a-1", "on-b-2"]);
+    assert_eq!(json(&nodes)["erased"], true);
+    let episodes = |row: &Value| row["episodes"].to_string();
+    let left = rows(store, &["get", "--json", "--belief", "on-a"]);
+    assert_eq!(
+        Vec::from_iter(left.iter().map(episodes)),
+        [r#"["on-a-2"]"#, r#"["on-b-1"]"#]
+    );
+    assert!(!crate::sync::cluster::contains(store, "on-a-1"));
+}

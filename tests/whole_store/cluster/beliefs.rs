@@ -1,5 +1,6 @@
 //! The steps that remove an engine's beliefs, and the count of evidence that lets them return.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use consilience::{Error, Pattern, PatternId, Versions};
@@ -9,7 +10,7 @@ use crate::whole_store::oracle::Promise::{
     BeliefRemoved, Erased, ErasureRequested, Excluded, Kept, Removed, Suppressed,
 };
 use crate::whole_store::oracle::{REMOVALS, Subject, can_be_evidence, number_of};
-use crate::whole_store::plan::{Action, NODES};
+use crate::whole_store::plan::{Action, NODES, TENANTS};
 
 type Result<T = ()> = std::result::Result<T, Error>;
 
@@ -96,6 +97,25 @@ impl Cluster {
         Ok((patterns, cited))
     }
 
+    /// In every other step, returns the id of the listed belief that has exactly these patterns, so
+    /// that the step uses the calls of a server.
+    fn as_one_belief<'a>(
+        &self,
+        node: usize,
+        tenant: usize,
+        patterns: impl IntoIterator<Item = &'a PatternId>,
+    ) -> Option<String> {
+        if self.step.is_multiple_of(2) || !self.is_undisturbed(node) {
+            return None;
+        }
+        let patterns = BTreeSet::from_iter(patterns);
+        let server = self.nodes[node].host().tenant(TENANTS[tenant]).ok()?;
+        let beliefs = server.try_beliefs().ok()?;
+        let mut beliefs = beliefs.iter();
+        let belief = beliefs.find(|belief| BTreeSet::from_iter(belief.patterns()) == patterns)?;
+        Some(belief.id().into())
+    }
+
     pub(super) fn remove_belief(
         &mut self,
         node: usize,
@@ -115,10 +135,12 @@ impl Cluster {
         let space = self.nodes[node].space(tenant)?;
         let known = self.versions(node, tenant)?;
         let ids = patterns.iter().map(|pattern| &pattern.id);
-        let result = if is_forever {
-            space.trash().remove_forever(ids).map(drop)
-        } else {
-            space.remove_all(ids).map(drop)
+        let server = self.nodes[node].host().tenant(TENANTS[tenant])?;
+        let result = match (self.as_one_belief(node, tenant, ids.clone()), is_forever) {
+            (Some(id), true) => self.unless_unplaced(node, tenant, server.remove_forever(&id)),
+            (Some(id), false) => self.unless_unplaced(node, tenant, server.remove(&id)),
+            (None, true) => space.trash().remove_forever(ids).map(drop),
+            (None, false) => space.remove_all(ids).map(drop),
         };
 
         // A pattern without an embedding adds nothing to the old evidence of a meaning.
@@ -296,7 +318,12 @@ impl Cluster {
         self.waive_for_erasure(tenant, topic);
         self.handle(node, &cited);
         self.oracle.begin_erasure(&cited);
-        self.nodes[node].space(tenant)?.erase(ids, Duration::ZERO)?;
+        if let Some(id) = self.as_one_belief(node, tenant, &ids) {
+            let server = self.nodes[node].host().tenant(TENANTS[tenant])?;
+            self.unless_unplaced(node, tenant, server.erase(&id, Duration::ZERO))?;
+        } else {
+            self.nodes[node].space(tenant)?.erase(ids, Duration::ZERO)?;
+        }
         self.promise(node, &[Excluded, Erased, ErasureRequested], &cited);
         self.end_revival(node, tenant, topic)
     }

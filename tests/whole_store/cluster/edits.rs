@@ -5,11 +5,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use consilience::{BeliefSummary, Error, Observation, PatternId};
+use consilience::ErrorReason::{DeletedOnlyHere, SpaceDropped};
+use consilience::{BeliefSummary, Error, ErrorKind, Observation, PatternId};
 
 use super::{Cluster, choose};
 use crate::whole_store::checks::episodes_of;
-use crate::whole_store::checks::{check_files, check_tenant, note_id, opinions};
+use crate::whole_store::checks::{
+    check_files, check_replacements, check_tenant, embeddings, note_id, opinions,
+};
 use crate::whole_store::node::time_of;
 use crate::whole_store::oracle::Promise::{
     CitedAgain, Cleared, Erased, ErasureRequested, Excluded, Forgotten, Kept, Removed,
@@ -142,7 +145,12 @@ impl Cluster {
         };
         let engine = self.nodes[node].host().tenant(TENANTS[tenant])?;
         let threshold = self.nodes[node].threshold(tenant);
+        let is_watched = self.step % 4 == 1 && self.is_undisturbed(node);
+        let before = is_watched.then(|| embeddings(&engine));
         let report = engine.report(run.clone(), describe)?;
+        if let Some(before) = before.filter(|_| self.is_undisturbed(node)) {
+            check_replacements(&self.nodes[node], &before, &embeddings(&engine));
+        }
         if let Some((_, error)) = report.refused.into_iter().next() {
             return Err(error);
         }
@@ -373,8 +381,8 @@ impl Cluster {
         self.oracle.begin_erasure(&[&seen[..], &cited].concat());
         self.is_erased[tenant] = true;
 
-        let maintenance = self.nodes[node].store().maintenance();
-        maintenance.erase_space(TENANTS[tenant], Duration::ZERO)?;
+        let server = self.nodes[node].host().tenant(TENANTS[tenant])?;
+        self.unless_unplaced(node, tenant, server.erase_all(Duration::ZERO))?;
         self.promise(node, &[Removed, Erased, ErasureRequested], &seen);
         self.promise(node, &[Excluded, Erased, ErasureRequested], &cited);
         for topic in 0..TOPICS {
@@ -437,6 +445,21 @@ impl Cluster {
         self.delete(node, tenant, &episodes, unknown)
     }
 
+    /// Passes on the error of a server's deletion, unless it only says that the node does not
+    /// replicate the tenant.
+    pub(super) fn unless_unplaced<T>(
+        &self,
+        node: usize,
+        tenant: usize,
+        result: Result<T>,
+    ) -> Result {
+        let is_unplaced = !self.nodes[node].replicates(tenant);
+        match result {
+            Err(error) if error.kind() == ErrorKind::NotConnected && is_unplaced => Ok(()),
+            result => result.map(drop),
+        }
+    }
+
     /// Deletes episodes in one call, which also names the other `ids`.
     pub(super) fn delete(
         &mut self,
@@ -459,10 +482,16 @@ impl Cluster {
             let space = self.nodes[node].space(tenant)?;
             crate::support::delete_with_own_salt(&space, self.step / 16, &ids[..1])?;
         }
-        let spreads = self.nodes[node]
-            .host()
-            .tenant(TENANTS[tenant])?
-            .forget(ids)?;
+        let server = self.nodes[node].host().tenant(TENANTS[tenant])?;
+        let result = if self.step % 8 == 3 && self.is_undisturbed(node) {
+            server.erase_episodes(ids, Duration::ZERO).map(|_| true)
+        } else {
+            server.forget(ids)
+        };
+        let spreads = match result {
+            Err(error) if matches!(error.reason(), Some(DeletedOnlyHere | SpaceDropped)) => false,
+            result => result?,
+        };
         // A deletion cannot leave a node whose log is damaged.
         let is_held_back = !spreads && !self.is_sound(node);
         assert!(

@@ -176,6 +176,9 @@ pub struct Remove {
     /// that are already removed
     #[arg(long, conflicts_with_all = ["all", "name"])]
     forever: bool,
+    /// With --forever, remove only the named patterns, although others keep their belief alive
+    #[arg(long, requires = "forever", conflicts_with = "belief")]
+    force: bool,
     /// Remove all facts that are about this name or mention it. Lists them first and asks for
     /// confirmation. `removed` can restore them
     ///
@@ -240,6 +243,14 @@ fn remove_in(store: &Store, options: &Remove, cli: &Cli) -> Result<()> {
         let option = if *all { "--all" } else { "--forever" };
         say!("{option} bypasses the trash, so `removed` cannot restore the text of a fact");
     }
+    if options.forever && !options.force {
+        ids::require_whole_beliefs(&space, &ids)?;
+    }
+    let rest = if *all {
+        None
+    } else {
+        ids::rest_of_beliefs(&space, &ids)?
+    };
     if is_wider && !options.yes {
         ask_in_terminal("Remove", ids.len())?;
     }
@@ -256,6 +267,10 @@ fn remove_in(store: &Store, options: &Remove, cli: &Cli) -> Result<()> {
     }
     if ids.len() > patterns.len() && !all {
         say!("removed {}", ids.join(", "));
+    }
+    if let Some(rest) = rest {
+        let whole = cli.hint_for_space("remove --belief ID");
+        say!("{rest}, and remains: `{whole}` removes them");
     }
     ensure(
         !all || space.is_empty()?,

@@ -21,7 +21,7 @@ use crate::node::remotes;
 use crate::node::scope::serve_again;
 use crate::options::Cli;
 use crate::stores::client_memories::personal_store;
-use crate::stores::source::{is_dropped, open, reach, space};
+use crate::stores::source::{is_dropped, open, reach, space, space_to_remove_from};
 use crate::ui::terminal::{confirm, say};
 
 /// Precedes the question before an erasure.
@@ -33,17 +33,21 @@ const PREVIEW_PATTERNS: usize = 10;
 pub struct Erase {
     /// The ids of the patterns, which may already have been removed. In a terminal, the words of a
     /// fact also work
-    #[arg(required_unless_present = "all", value_name = "PATTERN")]
+    #[arg(required_unless_present_any = ["all", "episode"], value_name = "PATTERN")]
     patterns: Vec<String>,
     /// Erase everything that the space given by --space has held, for example to delete a user.
     /// Shows what it holds and asks for confirmation
     #[arg(long, conflicts_with_all = ["patterns", "force", "belief"])]
     all: bool,
+    /// Erase these episodes instead of patterns, for example to delete a person. Nothing in the
+    /// space can cite or quote them again
+    #[arg(long, num_args = 1.., value_name = "ID", conflicts_with_all = ["patterns", "all", "force", "belief"])]
+    episode: Vec<String>,
     /// How long to wait for the other connected nodes, in seconds
     #[arg(long, default_value_t = 60)]
     timeout: u64,
     /// Accept ids that are unknown to this node, even if the store is not in a cluster or the id is
-    /// an entity name or a word of a fact
+    /// an entity name or a word of a fact. Also accept a part of an engine's belief
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -56,6 +60,9 @@ pub struct Erase {
 pub fn erase(options: &Erase, cli: &Cli) -> Result<()> {
     if options.all {
         return erase_all(options, cli);
+    }
+    if !options.episode.is_empty() {
+        return erase_episodes(options, cli);
     }
 
     let store = open(cli)?;
@@ -112,6 +119,18 @@ fn erase_all(options: &Erase, cli: &Cli) -> Result<()> {
     result
 }
 
+fn erase_episodes(options: &Erase, cli: &Cli) -> Result<()> {
+    ids::check_episodes(&options.episode)?;
+    let store = open(cli)?;
+    let space = space_to_remove_from(cli, &store)?;
+    store.cluster().check_released()?;
+
+    prepare_to_erase(&store)?;
+    let timeout = Duration::from_secs(options.timeout);
+    let erased = Memory::new(space.clone()).erase_episodes(&options.episode, timeout)?;
+    report_erasure(&store, &space, &erased, Found::Something, cli)
+}
+
 fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
     // A user who has only joined a shared memory has no space.
     let space = space(cli, store).inspect_err(|_| {
@@ -147,6 +166,9 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
     }
 
     let selected = options.belief.all(&space, named.clone())?;
+    if !options.force {
+        ids::require_whole_beliefs(&space, &selected)?;
+    }
     let mut ends_forever = false;
     for removed in space.trash().suppressed()? {
         if removed.is_forever && selected.iter().any(|id| id == removed.pattern.as_str()) {

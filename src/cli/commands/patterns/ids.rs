@@ -1,6 +1,8 @@
 //! Resolves the pattern ids that users type: prefixes, Unicode normalization, whole beliefs, and
 //! suggestions for unknown ids.
 
+use std::collections::BTreeSet;
+
 use consilience::{ErrorKind, Space};
 use consilience_memory::Kind;
 use itertools::Itertools;
@@ -25,7 +27,7 @@ pub struct Exact {
 
 #[derive(Clone, Copy, clap::Args)]
 pub struct WholeBelief {
-    /// Include all patterns of the same belief (`history PATTERN --belief` lists them)
+    /// Include all patterns of the same belief (`get PATTERN --belief` lists them)
     #[arg(long)]
     belief: bool,
 }
@@ -37,19 +39,36 @@ impl WholeBelief {
         if !self.belief {
             return Ok(ids);
         }
-        let beliefs = space.readable().current_beliefs()?;
-        let mut members = Vec::new();
+        let mut members = BTreeSet::new();
         for id in ids {
-            if let Some(belief) = beliefs.get(&id) {
-                members.extend(belief.members.iter().map(ToString::to_string));
-            } else {
-                // A pattern that has returned belongs to a current belief.
-                let removed = space.trash().removed_belief(&id)?.into_iter();
-                let removed = removed.filter(|other| beliefs.get(other.as_str()).is_none());
-                members.extend(removed.map(|other| other.to_string()).chain([id]));
-            }
+            members.extend(space.belief_patterns(&id)?.iter().map(ToString::to_string));
+            members.insert(id);
         }
-        Ok(members.into_iter().sorted().dedup().collect())
+        Ok(members.into_iter().collect())
+    }
+
+    /// Whether `--belief` was given.
+    pub fn is_set(self) -> bool {
+        self.belief
+    }
+}
+
+/// Describes the patterns that keep an engine's beliefs alive without `ids`, if there are any.
+pub fn rest_of_beliefs(space: &Space, ids: &[String]) -> Result<Option<String>> {
+    let rest = space.rest_of_beliefs(ids)?;
+    let names = rest.iter().join(", ");
+    Ok((!rest.is_empty()).then(|| format!("the same belief also has the patterns {names}")))
+}
+
+/// Fails if `ids` leave out patterns of an engine's belief, which would then be served as before.
+pub fn require_whole_beliefs(space: &Space, ids: &[String]) -> Result<()> {
+    match rest_of_beliefs(space, ids)? {
+        Some(rest) => Err(format!(
+            "nothing was removed, because {rest}: add --belief to take them too, or --force to \
+             keep them"
+        )
+        .into()),
+        None => Ok(()),
     }
 }
 

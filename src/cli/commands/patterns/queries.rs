@@ -23,7 +23,7 @@ use itertools::Itertools;
 use serde_json::{Value, json};
 
 use super::filters::Filters;
-use super::ids::Exact;
+use super::ids::{Exact, WholeBelief};
 use crate::failure::{Code, Failure, Result, ensure};
 use crate::node::home;
 use crate::options::{Cli, Since};
@@ -40,15 +40,13 @@ const EMBEDDING_TIME: Duration = Duration::from_mins(5);
 /// Maximum size of a vector file, in bytes.
 const VECTOR_MAX: u64 = 1024 * 1024;
 
-pub fn get(patterns: &[String], exact: Exact, cli: &Cli) -> Result<()> {
+pub fn get(patterns: &[String], exact: Exact, belief: WholeBelief, cli: &Cli) -> Result<()> {
     let space = space_to_read(cli)?;
     let writers = Writers::read(space.store())?;
-    for id in patterns {
-        let Some(pattern) = space.get(exact.find(&space, id)?)? else {
-            continue;
-        };
+    let show = |pattern: Pattern| {
         let mut row = row(&pattern);
-        values::add_authors(&mut row, &pattern, &writers, cli);
+        let shows_weights = belief.is_set() || cli.is_for_terminal();
+        values::add_authors(&mut row, &pattern, &writers, shows_weights, cli);
         if cli.json {
             let embedding = pattern.embedding.map(FieldValue::Embedding);
             row["embedding"] = json!(embedding.as_ref().map(value_json));
@@ -60,7 +58,14 @@ pub fn get(patterns: &[String], exact: Exact, cli: &Cli) -> Result<()> {
             "confidence highest_confidence=highest_of_any_node"
         };
         let rest = "strength dimensions conflict episodes text other_texts metadata nodes";
-        cli.block(&format!("pattern label {confidences} {rest}"), &row)?;
+        cli.block(&format!("pattern label {confidences} {rest}"), &row)
+    };
+    for id in patterns {
+        for id in belief.all(&space, vec![exact.find(&space, id)?])? {
+            if let Some(pattern) = space.get(id)? {
+                show(pattern)?;
+            }
+        }
     }
     Ok(())
 }

@@ -4,11 +4,12 @@
 //! Each process looks at all patterns and tombstones of a space once, and again after each erasure.
 //! In between, it looks at what has changed.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use consilience_crdt::model::codec::Sequence;
-use consilience_crdt::model::{Content, EpisodeId, Event, PatternId, Quote, SpaceName};
+use consilience_crdt::model::{Content, EpisodeId, Event, PatternId, Quote, SpaceName, Versions};
 use crdts::CvRDT;
 
 use super::sentinels::Sentinels;
@@ -78,7 +79,28 @@ pub fn erase_former_copies(space: &SpaceName, erased: &Erased, writer: &Writer) 
     let mut known = writer.inspect(space, |replica| Ok(replica.versions().clone()))?;
     known.dots.retain(|actor, _| !actor.is_engine());
     known.merge(erased.marks().seen_by_any());
+    request_rewrite_if(space, &known, writer, |event| {
+        Ok(event.dot.actor.is_engine() && is_former_copy(event, space, erased, writer)?)
+    })
+}
 
+/// Like [`erase_former_copies`], for an erasure of episodes by a node that had the events `known`:
+/// asks for a rewrite if any other event names a deleted episode.
+pub fn erase_late_citations(space: &SpaceName, known: &Versions, writer: &Writer) -> Result<()> {
+    request_rewrite_if(space, known, writer, |event| {
+        let named = named_episodes(event);
+        let named: Vec<_> = named.iter().map(EpisodeId::as_str).collect();
+        Ok(!named.is_empty() && !writer.deleted_among(space, &named)?.is_empty())
+    })
+}
+
+/// Asks all nodes to rewrite their logs if a logged event that is not `known` is a copy.
+fn request_rewrite_if(
+    space: &SpaceName,
+    known: &Versions,
+    writer: &Writer,
+    is_copy: impl Fn(&Event) -> Result<bool>,
+) -> Result<()> {
     let mut position = 0;
     loop {
         let known = known.clone();
@@ -89,7 +111,7 @@ pub fn erase_former_copies(space: &SpaceName, erased: &Erased, writer: &Writer) 
         }
         for event in Sequence::<Event>::new(&events) {
             let event = event.map_err(|error| Error::wrap(ErrorKind::Damaged, error))?;
-            if event.dot.actor.is_engine() && is_former_copy(event, space, erased, writer)? {
+            if is_copy(&event)? {
                 return writer.request_rewrite(space.clone());
             }
         }
@@ -99,7 +121,7 @@ pub fn erase_former_copies(space: &SpaceName, erased: &Erased, writer: &Writer) 
 
 /// Whether this node has cited or quoted an erased episode in an event, and no longer does.
 fn is_former_copy(
-    event: Event,
+    event: &Event,
     space: &SpaceName,
     erased: &Erased,
     writer: &Writer,
@@ -107,17 +129,23 @@ fn is_former_copy(
     if !matches!(event.writes.signature(), Some((_, author)) if author == writer.id()) {
         return Ok(false);
     }
-    let mut named = event.writes.episodes;
-    named.extend(event.contents.iter().filter_map(|content| match content {
-        Content::Text(text) => EpisodeId::new(&Quote::parse(text)?.episode).ok(),
-        _ => None,
-    }));
+    let mut named = named_episodes(event);
     named.retain(|episode| erased.contains(episode));
     if named.is_empty() {
         return Ok(false);
     }
     let stored = writer.get_readable(space, &event.pattern)?;
     Ok(stored.is_none_or(|stored| !named.is_subset(&stored.episodes)))
+}
+
+/// Returns the episodes that an event cites or quotes.
+fn named_episodes(event: &Event) -> BTreeSet<EpisodeId> {
+    let mut named = event.writes.episodes.clone();
+    named.extend(event.contents.iter().filter_map(|content| match content {
+        Content::Text(text) => EpisodeId::new(&Quote::parse(text)?.episode).ok(),
+        _ => None,
+    }));
+    named
 }
 
 fn find_engine_copies(

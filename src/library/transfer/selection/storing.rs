@@ -1,6 +1,7 @@
 //! Stores the units of an input: by a merge, or as new writes.
 
 use std::collections::BTreeSet;
+use std::io::BufRead;
 use std::mem;
 
 use consilience_crdt::model::PatternId;
@@ -8,6 +9,7 @@ use consilience_crdt::replica::Stored;
 
 use super::{Dumps, LoadMode, Unit, share_actors};
 use crate::process::Call;
+use crate::store::Store;
 use crate::tombstone::{BY_MEANING, ErasedHeader, Threshold, Tombstones};
 use crate::transfer::Loaded;
 use crate::transfer::clones::separate_from;
@@ -30,6 +32,44 @@ enum TombstonePlan {
     Merge,
     /// The destination only takes the thresholds that it is missing.
     Skip,
+}
+
+impl Store {
+    /// Like [`Store::load`] for the space `name`, but fails unless its tombstones are merged too.
+    /// No error names another space.
+    pub(crate) fn load_whole_space(&self, input: &mut dyn BufRead, name: &str) -> Result<Loaded> {
+        let refuse = |why: &str| {
+            let message = format!("cannot import \"{name}\": {why}");
+            Err(Error::new(ErrorKind::Invalid, message))
+        };
+        let is_missing = "the input has no space of that name";
+        let dumps = match self.read_dumps(input, Some(name), LoadMode::Load) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return refuse(is_missing),
+            dumps => dumps?,
+        };
+
+        if dumps
+            .units
+            .iter()
+            .chain(&dumps.erased)
+            .any(|unit| unit.dump.is_renamed())
+        {
+            return refuse(is_missing);
+        }
+        let unit = match &dumps.units[..] {
+            [] => return refuse("it was erased after the input was written"),
+            [unit] => unit,
+            _ => return refuse("the input joins several backups, so import them one by one"),
+        };
+        if unit.tombstones.is_none() {
+            return refuse("the input is a plain dump, without the removals: use an export");
+        }
+        if !dumps.may_merge_tombstones(unit)? {
+            return refuse("this node has other data under that name, so drop that first");
+        }
+        let loaded = dumps.store()?.pop();
+        Ok(loaded.expect("each unit has a result"))
+    }
 }
 
 impl Dumps<'_> {

@@ -547,7 +547,7 @@ fn check_is_stored(space: &SpaceName, node: &Node) -> Result<()> {
     if node.spaces.is_stored(space) {
         Ok(())
     } else {
-        Err(Error::no_space(space, node.spaces.stored().names()))
+        Err(Error::no_space(space))
     }
 }
 

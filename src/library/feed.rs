@@ -22,6 +22,7 @@ mod run;
 mod series;
 mod served;
 mod unsaved;
+mod weights;
 
 pub use self::by_meaning::with_suffix;
 pub use self::cached::{CachedFeed, FeedSnapshot};

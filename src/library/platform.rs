@@ -45,6 +45,9 @@ pub use system::{
 /// to learn the address of a node behind NAT. Wine refuses to bind such a socket.
 pub const CAN_DIAL_FROM_LISTEN_PORT: bool = cfg!(unix);
 
+/// Whether a file can be read while another handle has it locked, even in the same process.
+pub const CAN_READ_LOCKED_FILES: bool = cfg!(unix);
+
 /// The start of the name of a [`replacement_file`]. It is specific enough to look for among a
 /// user's own files.
 const REPLACEMENT_PREFIX: &str = ".tmp-consilience-unfinished-";

@@ -17,6 +17,7 @@ mod newest;
 mod panics;
 mod reader;
 mod rebuild;
+mod retractions;
 mod sharing;
 #[cfg(feature = "internals")]
 mod sim;

@@ -435,7 +435,7 @@ impl Space {
 
 /// Returns the length of the first embedding, or 0 if there is none.
 fn first_dimensions(space: &consilience::Space) -> Result<usize, Error> {
-    for pattern in space.readable().iter() {
+    for pattern in &space.readable() {
         if let Some(embedding) = pattern?.embedding {
             return Ok(embedding.len());
         }

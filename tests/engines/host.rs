@@ -5,6 +5,7 @@ mod deleting;
 mod eviction;
 mod founders;
 mod moves;
+mod weights;
 
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};

@@ -29,7 +29,7 @@ pub enum Change {
     Retract(PatternId, BTreeSet<EpisodeId>),
     /// Removes every entry of the pattern that this replica has observed.
     Remove(PatternId),
-    /// Removes this replica's opinions.
+    /// Removes this replica's opinions. An engine removes only those that engines wrote.
     Withdraw(PatternId),
     /// Removes the remaining entries of the given events. An empty set selects all entries written
     /// by engines.
@@ -38,8 +38,8 @@ pub enum Change {
     /// concurrent removal.
     CiteAgain(PatternId, BTreeSet<EpisodeId>),
     /// Replaces the embeddings of engines with that of an observation, which has no other
-    /// description. The same entry cites its episodes again: see [`Entries::founders`]. Does nothing
-    /// to a pattern without an embedding, or with a manual one.
+    /// description. The same entry cites its episodes again: see [`Entries::founders`]. Does
+    /// nothing to a pattern without an embedding, or with a manual one.
     ReplaceEmbedding(Observation),
 }
 
@@ -133,7 +133,9 @@ impl Change {
                 ))
             }
             Self::Withdraw(_) => {
-                let is_own = |_: &Dot, old: &Opinion| old.replica == author.id;
+                let is_own = |dot: &Dot, old: &Opinion| {
+                    old.replica == author.id && (!author.is_engine || dot.actor.is_engine())
+                };
                 Planned::removing(parts_of(
                     entries,
                     &BTreeSet::new(),

@@ -49,6 +49,16 @@ impl Entries {
         }
     }
 
+    /// Returns the number of episodes in each entry of an engine that has any.
+    pub fn engine_citations(&self) -> Vec<(Dot, usize)> {
+        let citing = self
+            .iter()
+            .filter(|(dot, entry)| dot.actor.is_engine() && !entry.episodes.is_empty());
+        citing
+            .map(|(dot, entry)| (dot.clone(), entry.episodes.len()))
+            .collect()
+    }
+
     /// Adds an entry, unless it is empty.
     pub fn insert(&mut self, dot: Dot, entry: Entry) {
         if !entry.is_empty() {

@@ -19,7 +19,9 @@ use super::storage::{
     places,
 };
 use crate::model::codec::{Malformed, Sequence, content_digest, event_hash, unique_dot};
-use crate::model::{Actor, Content, Digest, Dot, Event, Hash4, Key, PatternId, Versions};
+use crate::model::{
+    Actor, Content, Digest, Dot, Entries, Event, Hash4, Key, Part, Parts, PatternId, Versions,
+};
 
 /// The result of offering a remote event to a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -317,26 +319,59 @@ impl<S: Storage + ?Sized> Replica<S> {
         } else {
             InPlace::Small(None)
         };
-        let mut with_event = |old: Option<Stored>| {
+        // An event that cites episodes only moves those that it removes.
+        let may_retract = event.writes.is_empty();
+        let mut with_event = |replica: &mut Self, old: Option<Stored>| {
             let old = old.map(|old| (old.entries, old.contents));
             let (mut entries, mut contents) = old.unwrap_or_default();
+            let cited = may_retract.then(|| entries.engine_citations());
             entries.apply(event);
+            replica.note_retractions(&event.pattern, cited.unwrap_or_default(), &entries);
             contents.append(&mut new_contents);
             Stored::new(&event.pattern, entries, contents)
         };
 
         match in_place {
-            InPlace::Applied(leaf) => self.digests.set(key, Some(leaf)),
+            InPlace::Applied(leaf) => {
+                self.digests.set(key, Some(leaf));
+                for (dot, removed) in event.removes.iter().filter(|_| may_retract) {
+                    if dot.actor.is_engine()
+                        && matches!(&removed.parts, Parts::Some { episodes, .. } if !episodes.is_empty())
+                    {
+                        self.storage.note_retraction(&event.pattern, dot.actor);
+                    }
+                }
+            }
             InPlace::NeedsWholePattern => {
-                self.set_pattern(key, with_event(self.stored(&key)?), rows);
+                let old = self.stored(&key)?;
+                let new = with_event(self, old);
+                self.set_pattern(key, new, rows);
             }
             InPlace::Small(old) => {
-                let new = with_event(old);
+                let new = with_event(self, old);
                 self.digests.set(key, new.as_ref().map(Stored::leaf));
                 rows.push(IndexChange::SmallPattern(key, new));
             }
         }
         Ok(())
+    }
+
+    /// Tells the storage which of the [citations](Entries::engine_citations) of a pattern have
+    /// shrunk, unless that has ended its whole series.
+    pub(super) fn note_retractions(
+        &mut self,
+        pattern: &PatternId,
+        before: Vec<(Dot, usize)>,
+        after: &Entries,
+    ) {
+        if after.is_empty() && Part::of_continuation(pattern).is_none() {
+            return;
+        }
+        for (dot, count) in before {
+            if after.get(&dot).map_or(0, |entry| entry.episodes.len()) < count {
+                self.storage.note_retraction(pattern, dot.actor);
+            }
+        }
     }
 
     /// The patterns that the records from `position` on refer to.

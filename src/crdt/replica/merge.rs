@@ -287,7 +287,11 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
 
         let theirs = state.map_or_default(|state| state.entries);
+        let cited = entries.engine_citations();
         self.merge_entries(key, &mut entries, &theirs, catch_up);
+        if let Some(pattern) = &pattern {
+            self.note_retractions(pattern, cited, &entries);
+        }
         let stored = pattern.and_then(|pattern| Stored::new(&pattern, entries, contents));
         let lost = match &stored {
             Some(stored) if self.lost.contains_key(&key) => self.unreadable_contents(stored)?,

@@ -646,6 +646,8 @@ pub trait Storage {
     ) -> io::Result<InPlace> {
         self.pattern(key).map(InPlace::Small)
     }
+    /// Learns that an event or a merge takes episodes out of an entry of this engine actor.
+    fn note_retraction(&mut self, _pattern: &PatternId, _actor: Actor) {}
     /// Applies changes to the index. The changes are written in order of row kind, and a crash
     /// preserves a prefix of that order: see the library's `storage/index/rows.rs`.
     fn apply(&mut self, rows: Vec<IndexChange>) -> io::Result<()>;

@@ -7,6 +7,7 @@
 //! A passive read does none of that, and takes no lock that is held across a commit. It therefore
 //! also works on a full, read-only or stalled disk.
 
+mod citations;
 mod copies;
 mod emptied;
 mod sentinels;

@@ -42,6 +42,8 @@ impl Run<'_> {
         &mut self,
         observations: &mut dyn Iterator<Item = Observation>,
     ) -> Result<IgnoredFields> {
+        self.cap_weights()?;
+
         let space = &self.spaces.patterns;
         let tombstone_index = &mut self.state.tombstones;
         let matches = &mut self.state.matches;

@@ -191,9 +191,27 @@ impl Feed {
         let result = self.report_with(&mut observations.into_iter(), &mut state);
         if result.is_err() {
             // The index may contain updates that were never written.
-            *state = State::default();
+            *state = State {
+                thinned: std::mem::take(&mut state.thinned),
+                ..State::default()
+            };
         }
         result
+    }
+
+    /// Caps this node's weights now, which the next report would do too: see `weights.rs`.
+    pub(super) fn cap_weights(&self) -> Result<()> {
+        let space = &self.spaces.patterns;
+        if !self.is_by_meaning || !space.exists()? {
+            return Ok(());
+        }
+        let mut state = lock(&self.state);
+        state.thinned.extend(space.call(Call::take_thinned)?);
+        if state.thinned.is_empty() {
+            return Ok(());
+        }
+        drop(state);
+        self.report([]).map(drop)
     }
 
     fn report_with(
@@ -255,6 +273,7 @@ impl Feed {
         };
         *state = State {
             generation: state.generation,
+            thinned: std::mem::take(&mut state.thinned),
             ..State::default()
         };
         self.spaces.patterns.release_view()

@@ -190,8 +190,9 @@ impl ServedBeliefs {
         // The tombstones only need a write if their retractions have failed on opening.
         let spaces = [&self.feed.spaces.tombstones, &self.feed.spaces.patterns];
         let are_applied = spaces.map(Space::try_apply_deletions);
+        let is_capped = unless_dropped(self.feed.cap_weights()).is_ok();
         self.retry();
-        are_applied == [true; 2] && lock(&self.cache).unsaved.is_empty()
+        are_applied == [true; 2] && is_capped && lock(&self.cache).unsaved.is_empty()
     }
 
     /// Returns the counters of this feed's space.

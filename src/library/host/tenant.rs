@@ -158,7 +158,7 @@ impl Tenant {
         let is_match =
             |belief: &BeliefSummary| is_served(belief) && !matches_only_id(&keywords, belief);
         self.read(|space| {
-            let beliefs = space.readable().inspect().belief_summaries()?;
+            let beliefs = space.inspect().belief_summaries()?;
             let Some(index) = beliefs.word_index()? else {
                 let query = space.query().text(text).limit(limit);
                 return query.beliefs_where(&is_match);
@@ -185,11 +185,8 @@ impl Tenant {
         limit: usize,
     ) -> Result<Vec<BeliefHit>> {
         let mut hits = self.read(|space| {
-            space
-                .query()
-                .vector(vector)
-                .limit(limit)
-                .beliefs_where(&is_served)
+            let query = space.query().vector(vector).limit(limit);
+            query.beliefs_where(&is_served)
         })?;
         hits.retain(|hit| hit.score >= threshold);
         Ok(hits)

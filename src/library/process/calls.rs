@@ -357,6 +357,13 @@ calls! {
     space_erasure = SpaceErasure(space: SpaceName)
         -> Option<SpaceErasure>, Read, LONG, encode, Nothing
         => local.retractor.erasure(&space, mode)?;
+    /// Returns the patterns that have lost citations of this node's engines since the last call.
+    take_thinned = TakeThinned(space: SpaceName) -> BTreeSet<PatternId>, Read, SHORT, encode, Nothing
+        => local.retractor.take_thinned(&space)?;
+    /// Counts the episodes that this node's engines have cited in some patterns, up to `enough`.
+    count_own_citations = CountOwnCitations(space: SpaceName, patterns: Vec<PatternId>, enough: usize)
+        -> usize, Read, LONG, encode, Nothing
+        => local.retractor.count_own_citations(&space, patterns, enough)?;
     /// Records the actors of a feed, whose writes a missed erasure must undo.
     record_writes = RecordWrites(space: SpaceName, writes: EngineWrites)
         -> (), Write, LONG, encode, Nothing

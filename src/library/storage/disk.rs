@@ -222,6 +222,7 @@ impl Disk {
                 applying: Arc::default(),
                 files,
                 runs: Arc::default(),
+                retractions: Arc::default(),
                 is_index_incomplete: false,
             },
             spaces: BTreeMap::new(),

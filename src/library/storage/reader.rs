@@ -27,6 +27,7 @@ use super::log::fingerprint::Fingerprint;
 use super::log::runs::Runs;
 use super::log::{self, RawRecord};
 use super::lost::read_bound;
+use super::retractions::Retractions;
 use super::sharing::lock;
 use crate::tombstone::EpisodeDigest;
 
@@ -46,6 +47,7 @@ pub struct Reader {
     pub(super) applying: Arc<RwLock<Arc<Batch>>>,
     pub(super) files: Arc<dyn Files>,
     pub(super) runs: Arc<Mutex<Runs>>,
+    pub(super) retractions: Arc<Mutex<Retractions>>,
     pub(super) is_index_incomplete: bool,
 }
 

@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex};
 
 use consilience_crdt::model::codec::{encode, read, with_encoding};
 use consilience_crdt::model::{
-    Actor, Content, Digest, Dot, EpisodeId, Event, Hash4, Key, Size, SpaceName, Text, Versions,
+    Actor, Content, Digest, Dot, EpisodeId, Event, Hash4, Key, PatternId, Size, SpaceName, Text,
+    Versions,
 };
 use consilience_crdt::replica::{
     EventHashes, Excerpt, InPlace, IndexChange, Leaf, Loaded, Place, Places, Position, Record,
@@ -520,6 +521,10 @@ impl Storage for SpaceStorage {
             disk.note_change(self.number, *key, Added::Only(added));
         }
         Ok(outcome)
+    }
+
+    fn note_retraction(&mut self, pattern: &PatternId, actor: Actor) {
+        lock(&self.disk).note_retraction(self.number, pattern, actor);
     }
 
     fn apply(&mut self, changes: Vec<IndexChange>) -> io::Result<()> {

@@ -323,7 +323,9 @@ impl Space {
             let nodes = self
                 .progress(requests)
                 .map_err(|error| match error.kind() {
-                    ErrorKind::NotConnected => error.context("erased only on this node"),
+                    ErrorKind::NotConnected => error
+                        .context("erased only on this node")
+                        .with_reason(ErrorReason::DeletedOnlyHere),
                     _ => error,
                 })?;
             let is_away = |node: &ErasedNode| !node.is_connected && start.elapsed() >= DIAL_TIME;

@@ -69,6 +69,15 @@ impl Space {
         self.call(Call::check_complete)
     }
 
+    /// Fails if patterns of the space are lost, so that a deletion by topic or by belief may have
+    /// missed some. Call it after that deletion.
+    #[doc(hidden)]
+    pub fn check_deletion_complete(&self) -> Result<()> {
+        self.check_complete().map_err(|error| {
+            error.context("deleted only what could be read, so repeat this after the repair")
+        })
+    }
+
     /// Returns a listing unless it has left out lost patterns. Reading can find damage, so the
     /// check comes last.
     pub(super) fn if_complete<T>(&self, listing: T) -> Result<T> {

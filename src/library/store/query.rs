@@ -183,14 +183,13 @@ impl QueryBuilder<'_> {
     /// Like [`run`](Self::run), but returns each visible belief once instead of the stored
     /// patterns. Loads the [summaries](crate::Inspector::belief_summaries) of the space.
     pub fn beliefs(&self) -> Result<Vec<BeliefHit>> {
-        self.space.if_complete(self.beliefs_where(&|_| true)?)
+        self.beliefs_where(&|_| true)
     }
 
     /// Like [`beliefs`](Self::beliefs), for the beliefs that pass `keep`. The limit applies last.
-    /// Leaves out lost patterns.
     pub(crate) fn beliefs_where(&self, keep: Keep<'_>) -> Result<Vec<BeliefHit>> {
         let selection = self.selection()?;
-        let beliefs = self.space.readable().inspect().belief_summaries()?;
+        let beliefs = self.space.inspect().belief_summaries()?;
         let citing = sampled_citing(&beliefs, &selection.episodes, self.space)?;
         let is_selected = |member: &Member| {
             selection.includes(member)
@@ -217,7 +216,7 @@ impl QueryBuilder<'_> {
             let belief = beliefs.get(pattern.id.as_str())?.clone();
             Some(BeliefHit { belief, score })
         });
-        Ok(hits.collect())
+        self.space.if_complete(hits.collect())
     }
 
     fn selection(&self) -> Result<PatternSelection> {
@@ -325,7 +324,7 @@ impl QueryBuilder<'_> {
     /// Like [`Self::list`], but scans the whole space, because iteration is not in id order.
     fn scan(&self, selection: &PatternSelection) -> Result<Vec<Pattern>> {
         let mut patterns = BTreeMap::new();
-        for pattern in self.space.readable().iter() {
+        for pattern in &self.space.readable() {
             let pattern = pattern?;
             if selection.includes(&pattern) {
                 patterns.insert(pattern.id.clone(), pattern);

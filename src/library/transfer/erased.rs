@@ -94,7 +94,7 @@ impl ErasedSince {
     /// Whether a dumped tombstone is of a pattern that has been erased.
     pub fn includes_tombstone(&self, id: &PatternId, entries: &Entries) -> Result<bool> {
         let is_named = self.all.marks().names(id) || self.names(id);
-        Ok(self.all.purge_tombstone(id, entries).is_some()
+        Ok(self.all.purge_tombstone(id, entries, &[]).is_some()
             || is_named && !has_trace(&self.space, id)?
             || self.is_erased_fact(id)?)
     }

@@ -128,12 +128,11 @@ impl Reader {
                 .and(space.trash().check_complete())
                 .err()?;
             let is_loss = error.kind() == consilience::ErrorKind::Damaged;
-            is_loss.then(|| {
-                format!(
-                    "facts may be missing from the memory \"{}\": {error}",
-                    source.name
-                )
-            })
+            let message = match source.label() {
+                Some(name) => format!("the memory \"{name}\" is incomplete: {error}"),
+                None => error.to_string(),
+            };
+            is_loss.then_some(message)
         };
         self.sources.iter().filter_map(describe).collect()
     }

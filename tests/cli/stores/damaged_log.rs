@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
+use crate::assistants::mcp::client::Client;
 use crate::operations::damage;
 use crate::sync::cluster::{contains, has_pattern, messages};
-use crate::{Served, fails, json, ok, run, until};
+use crate::{Served, consilience, fails, json, ok, run, until};
 
 fn stores<const N: usize>(names: [&str; N]) -> (TempDir, [PathBuf; N]) {
     let folder = tempfile::tempdir().unwrap();
@@ -188,7 +189,12 @@ fn the_commands_report_a_lost_pattern_and_still_change_it() {
 
     let listed = run(&store, &["ls", "--match", "text"]);
     assert!(!listed.status.success() && String::from_utf8_lossy(&listed.stdout).contains("intact"));
-    for listing in [&["search", "text"][..], &["beliefs"], &["conflicts"]] {
+    for listing in [
+        &["search", "text"][..],
+        &["beliefs"],
+        &["conflicts"],
+        &["get", "--belief", "intact"],
+    ] {
         let message = stderr(&store, listing);
         assert!(message.contains("damaged"), "{listing:?}: {message}");
         assert!(!run(&store, listing).status.success(), "{listing:?}");
@@ -201,6 +207,41 @@ fn the_commands_report_a_lost_pattern_and_still_change_it() {
     ok(&store, &["remove", "removed"]);
     run(&store, &["erase", "erased", "--yes"]);
     assert_eq!(ok(&store, &["--json", "ls"]).lines().count(), 2);
+}
+
+#[test]
+fn a_deletion_by_topic_or_belief_says_that_it_has_missed_lost_patterns() {
+    let (_folder, [store]) = stores(["store"]);
+    for (about, fact) in [
+        ("Ada", "likes green"),
+        ("Ada", "likes blue"),
+        ("Ben", "likes red"),
+    ] {
+        ok(&store, &["remember", fact, "--about", about]);
+    }
+    write(&store, "tea");
+    damage(&store, "likes green");
+    fails(&store, 1, &["verify"]);
+
+    let mut client = Client::start(consilience(&store).arg("mcp"));
+    let found = client.call("search_nodes", &serde_json::json!({ "query": "likes" }));
+    let deleted = client.call(
+        "delete_entities",
+        &serde_json::json!({ "entityNames": ["Ben"] }),
+    );
+    client.close();
+    assert!(found.to_string().contains("likes blue") && found.to_string().contains("damaged"));
+    assert!(deleted.to_string().contains("repeat this after the repair"));
+
+    for deletion in [["--about", "Ada"], ["--belief", "tea"]] {
+        let output = run(&store, &[&["remove", "--yes"], &deletion[..]].concat());
+        let message = String::from_utf8(output.stderr).unwrap();
+        assert!(
+            !output.status.success() && message.contains("after the repair"),
+            "{message}"
+        );
+    }
+    assert_eq!(run(&store, &["--json", "ls"]).stdout, b"");
 }
 
 #[test]

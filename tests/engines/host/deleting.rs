@@ -89,7 +89,7 @@ fn an_erasure_takes_all_patterns_of_a_belief_and_can_be_repeated() {
         sync(&b, &a);
         assert_eq!(report(&there, "on-b", &["b1"], [1.0, 0.2]), 0);
         assert!(b.space("s").unwrap().is_empty().unwrap());
-        assert!(b.space("s").unwrap().trash().list().unwrap().is_empty());
+        assert_eq!(b.space("s").unwrap().trash().list().unwrap().len(), 0);
         assert_eq!(here.restore(&id).unwrap_err().kind(), ErrorKind::NotFound);
     }
 }
@@ -169,6 +169,27 @@ fn a_citation_that_arrives_after_an_erasure_of_episodes_is_erased_too() {
     }
     assert!(!folders.iter().any(|folder| contains(folder.path(), "zoe-")));
     assert_eq!(episode_counts(&here), [1, 1]);
+}
+
+#[test]
+fn an_erasure_reaches_a_quote_that_another_server_has_moved_to_the_trash() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let hosts = folders.each_ref().map(|folder| quoting(folder.path()));
+    let [a, b] = hosts.each_ref().map(Host::store);
+    let [here, away] = hosts.each_ref().map(|host| host.tenant("s").unwrap());
+    report(&here, "on-a", &["zoe-1"], [1.0, 0.1]);
+    report(&away, "on-b", &["ben-1", "zoe-1"], [1.0, 0.2]);
+    away.remove(away.beliefs()[0].id()).unwrap();
+    here.erase(here.beliefs()[0].id(), TIMEOUT).unwrap();
+    assert!(contains(folders[1].path(), "words of zoe-1"));
+
+    for [to, from] in [[b, a], [a, b], [b, a]] {
+        sync(to, from);
+        to.add_erasures(from.erasures().unwrap()).unwrap();
+        finish_erasures(to).unwrap();
+    }
+    let has_quote = |folder: &tempfile::TempDir| contains(folder.path(), "words of zoe-1");
+    assert!(!folders.iter().any(has_quote));
 }
 
 #[test]

@@ -51,7 +51,7 @@ fn a_moved_tenant_lists_the_same_beliefs_after_its_next_run() {
 
     for input in [exported, backup] {
         let new = new_host();
-        assert!(listing(&new).is_empty());
+        assert_eq!(listing(&new), []);
         for _repeated in 0..2 {
             new.import("acme", &mut &input[..]).unwrap();
             run(&new.tenant("acme").unwrap());
@@ -113,5 +113,5 @@ fn an_import_that_would_lose_removals_or_mix_tenants_stores_nothing() {
         .erase_all(Duration::ZERO)
         .unwrap();
     refuses(&old, "acme", &backup, "erased");
-    assert!(listing(&old).is_empty());
+    assert_eq!(listing(&old), []);
 }

@@ -105,7 +105,7 @@ impl Cluster {
         tenant: usize,
         patterns: impl IntoIterator<Item = &'a PatternId>,
     ) -> Option<String> {
-        if self.step.is_multiple_of(2) || !self.is_undisturbed(node) {
+        if self.step.is_multiple_of(2) || !self.can_reach_peers(node) {
             return None;
         }
         let patterns = BTreeSet::from_iter(patterns);
@@ -137,8 +137,8 @@ impl Cluster {
         let ids = patterns.iter().map(|pattern| &pattern.id);
         let server = self.nodes[node].host().tenant(TENANTS[tenant])?;
         let result = match (self.as_one_belief(node, tenant, ids.clone()), is_forever) {
-            (Some(id), true) => self.unless_unplaced(node, tenant, server.remove_forever(&id)),
-            (Some(id), false) => self.unless_unplaced(node, tenant, server.remove(&id)),
+            (Some(id), true) => server.remove_forever(&id),
+            (Some(id), false) => server.remove(&id),
             (None, true) => space.trash().remove_forever(ids).map(drop),
             (None, false) => space.remove_all(ids).map(drop),
         };
@@ -320,7 +320,7 @@ impl Cluster {
         self.oracle.begin_erasure(&cited);
         if let Some(id) = self.as_one_belief(node, tenant, &ids) {
             let server = self.nodes[node].host().tenant(TENANTS[tenant])?;
-            self.unless_unplaced(node, tenant, server.erase(&id, Duration::ZERO))?;
+            server.erase(&id, Duration::ZERO)?;
         } else {
             self.nodes[node].space(tenant)?.erase(ids, Duration::ZERO)?;
         }

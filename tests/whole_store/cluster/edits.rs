@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consilience::ErrorReason::{DeletedOnlyHere, SpaceDropped};
-use consilience::{BeliefSummary, Error, ErrorKind, Observation, PatternId};
+use consilience::{BeliefSummary, Error, Observation, PatternId};
 
 use super::{Cluster, choose};
 use crate::whole_store::checks::episodes_of;
@@ -382,7 +382,12 @@ impl Cluster {
         self.is_erased[tenant] = true;
 
         let server = self.nodes[node].host().tenant(TENANTS[tenant])?;
-        self.unless_unplaced(node, tenant, server.erase_all(Duration::ZERO))?;
+        if self.can_reach_peers(node) {
+            server.erase_all(Duration::ZERO)?;
+        } else {
+            let maintenance = self.nodes[node].store().maintenance();
+            maintenance.erase_space(TENANTS[tenant], Duration::ZERO)?;
+        }
         self.promise(node, &[Removed, Erased, ErasureRequested], &seen);
         self.promise(node, &[Excluded, Erased, ErasureRequested], &cited);
         for topic in 0..TOPICS {
@@ -445,19 +450,10 @@ impl Cluster {
         self.delete(node, tenant, &episodes, unknown)
     }
 
-    /// Passes on the error of a server's deletion, unless it only says that the node does not
-    /// replicate the tenant.
-    pub(super) fn unless_unplaced<T>(
-        &self,
-        node: usize,
-        tenant: usize,
-        result: Result<T>,
-    ) -> Result {
-        let is_unplaced = !self.nodes[node].replicates(tenant);
-        match result {
-            Err(error) if error.kind() == ErrorKind::NotConnected && is_unplaced => Ok(()),
-            result => result.map(drop),
-        }
+    /// Whether a server's deletion has to succeed. A placed node has no key file here, so it can
+    /// ask no peer about an erasure.
+    pub(super) fn can_reach_peers(&self, node: usize) -> bool {
+        self.is_undisturbed(node) && !self.nodes[node].is_placed
     }
 
     /// Deletes episodes in one call, which also names the other `ids`.
@@ -483,7 +479,7 @@ impl Cluster {
             crate::support::delete_with_own_salt(&space, self.step / 16, &ids[..1])?;
         }
         let server = self.nodes[node].host().tenant(TENANTS[tenant])?;
-        let result = if self.step % 8 == 3 && self.is_undisturbed(node) {
+        let result = if self.step % 8 == 3 && self.can_reach_peers(node) {
             server.erase_episodes(ids, Duration::ZERO).map(|_| true)
         } else {
             server.forget(ids)

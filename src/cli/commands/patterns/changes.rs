@@ -272,6 +272,9 @@ fn remove_in(store: &Store, options: &Remove, cli: &Cli) -> Result<()> {
         let whole = cli.hint_for_space("remove --belief ID");
         say!("{rest}, and remains: `{whole}` removes them");
     }
+    if belief.is_set() {
+        space.check_deletion_complete()?;
+    }
     ensure(
         !all || space.is_empty()?,
         format!("damaged patterns remain: run `{}`", command("verify", cli)),

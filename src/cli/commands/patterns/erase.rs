@@ -209,7 +209,11 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
     prepare_to_erase(store)?;
     let timeout = Duration::from_secs(options.timeout);
     let erased = memory.erase_patterns(selected, &personal_store(cli, store)?, timeout)?;
-    report_erasure(store, &space, &erased, found, cli)
+    report_erasure(store, &space, &erased, found, cli)?;
+    if options.belief.is_set() {
+        space.check_deletion_complete()?;
+    }
+    Ok(())
 }
 
 /// Prints the deleted facts among `ids` that have been stated again, and returns whether there are

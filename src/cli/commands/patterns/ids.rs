@@ -27,7 +27,7 @@ pub struct Exact {
 
 #[derive(Clone, Copy, clap::Args)]
 pub struct WholeBelief {
-    /// Include all patterns of the same belief (`get PATTERN --belief` lists them)
+    /// Include all patterns of the same belief
     #[arg(long)]
     belief: bool,
 }

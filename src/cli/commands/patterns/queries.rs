@@ -1,7 +1,7 @@
 //! Read-only commands: `get`, `ls`, `similar`, `search`, `citing`, `beliefs` and `watch`.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -60,12 +60,18 @@ pub fn get(patterns: &[String], exact: Exact, belief: WholeBelief, cli: &Cli) ->
         let rest = "strength dimensions conflict episodes text other_texts metadata nodes";
         cli.block(&format!("pattern label {confidences} {rest}"), &row)
     };
+    let mut shown = BTreeSet::new();
     for id in patterns {
         for id in belief.all(&space, vec![exact.find(&space, id)?])? {
-            if let Some(pattern) = space.get(id)? {
+            if let Some(pattern) = space.get(&id)?
+                && (shown.insert(id) || !belief.is_set())
+            {
                 show(pattern)?;
             }
         }
+    }
+    if belief.is_set() {
+        space.check_complete()?;
     }
     Ok(())
 }

@@ -143,6 +143,7 @@ fn remove_about_in(store: &Store, name: &str, options: &Remove, cli: &Cli) -> Re
         );
     }
     if selected.is_empty() && about.old_texts.is_empty() {
+        memory.space().check_complete()?;
         let similar = about.suggestions.join(", ");
         let hint = if similar.is_empty() {
             similar
@@ -163,7 +164,8 @@ fn remove_about_in(store: &Store, name: &str, options: &Remove, cli: &Cli) -> Re
         }
     }
     if options.erase {
-        return erase_about(store, &memory, &about, options.yes, cli);
+        erase_about(store, &memory, &about, options.yes, cli)?;
+        return Ok(memory.space().check_deletion_complete()?);
     }
 
     let count = selected.len();
@@ -173,7 +175,7 @@ fn remove_about_in(store: &Store, name: &str, options: &Remove, cli: &Cli) -> Re
     memory.forget(selected.iter().map(|pattern| &pattern.id))?;
     let undo = cli.hint_for_space(&format!("removed {} --bring-back", quoted(name)));
     say!("removed {count}. To undo this within 90 days, run `{undo}`");
-    Ok(())
+    Ok(memory.space().check_deletion_complete()?)
 }
 
 /// Erases the listed facts, and the history of the space, which can mention the name too.

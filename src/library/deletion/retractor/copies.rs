@@ -52,9 +52,21 @@ impl Copies {
             cursors = [None; 2];
         }
         let mut copies = find_engine_copies(series, &erased, &mut cursors[0], writer)?;
-        let changed = writer.changed_ids(tombstones, &mut cursors[1])?.into_iter();
-        let is_suspect = |id: &PatternId| !is_sentinel(id) && erased.marks().covers(id);
-        let mut trashed: Vec<_> = changed.filter(is_suspect).collect();
+        let mut trashed = Vec::new();
+        for id in writer.changed_ids(tombstones, &mut cursors[1])? {
+            if is_sentinel(&id) {
+                continue;
+            }
+            let mut quotes = Vec::new();
+            if erased.has_erasures()
+                && let Some(tombstone) = writer.get_readable(tombstones, &id)?
+            {
+                quotes = erased.trashed_quotes(&tombstone);
+            }
+            if erased.marks().covers(&id) || !quotes.is_empty() {
+                trashed.push((id, quotes));
+            }
+        }
 
         while !copies.is_empty() || !trashed.is_empty() {
             let copies = copies.split_off(copies.len().saturating_sub(REMOVAL_BATCH));

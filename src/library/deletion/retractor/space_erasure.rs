@@ -116,6 +116,13 @@ pub fn record(
     write(writer, space, obsolete, added)
 }
 
+/// Returns the actors under which this node's engines have written to a space.
+pub fn own_actors(writer: &Writer, space: &SpaceName) -> Result<BTreeSet<Actor>> {
+    let rows = read(writer, space)?;
+    let records = rows.iter().filter_map(|row| parse(row, "writes-"));
+    Ok(records.map(|[actor, _, _]| Actor(actor)).collect())
+}
+
 /// The work that remains for this node after an erasure.
 pub struct Plan {
     pub erasure: SpaceErasure,

@@ -23,7 +23,8 @@ const REMOVED_BY: &str = "the server";
 /// both cases, **repeat the call on a healthy node that has the tenant.** Repeating is safe.
 ///
 /// An `id` is that of a belief or of any of its [patterns](crate::BeliefSummary::patterns), also
-/// after its removal. An unknown one fails with [`ErrorKind::NotFound`].
+/// after its removal. An unknown one fails with [`ErrorKind::NotFound`]. While patterns of the
+/// tenant are lost, a call takes the others, and then fails with [`ErrorKind::Damaged`].
 impl Tenant {
     /// [Retracts](crate::Maintenance::retract_episodes) deleted episodes from all beliefs, on all
     /// nodes and **for good.** Skips the ids that nothing can cite, such as those above 256 bytes.
@@ -55,7 +56,8 @@ impl Tenant {
         self.delete(|space| {
             let patterns = self.patterns_of(id)?;
             space.trash().put(patterns, REMOVED_BY)?;
-            space.check_removals_leave()
+            space.check_removals_leave()?;
+            space.check_deletion_complete()
         })
     }
 
@@ -65,7 +67,8 @@ impl Tenant {
     pub fn remove_forever(&self, id: &str) -> Result<()> {
         self.delete(|space| {
             space.trash().remove_forever(self.patterns_of(id)?)?;
-            space.check_removals_leave()
+            space.check_removals_leave()?;
+            space.check_deletion_complete()
         })
     }
 
@@ -73,32 +76,41 @@ impl Tenant {
     /// fails with [`ErrorKind::NotFound`] if nothing of it is left to restore.
     pub fn restore(&self, id: &str) -> Result<()> {
         self.delete(|space| {
-            for pattern in self.patterns_of(id)? {
-                space.trash().restore(pattern)?;
+            let is_listed = || Result::<_>::Ok(self.caches.space.summaries()?.get(id).is_some());
+            let patterns = self.patterns_of(id)?;
+            // A belief that has returned by itself keeps its tombstone, with the old episodes.
+            if !is_listed()? {
+                for pattern in patterns {
+                    space.trash().restore(pattern)?;
+                }
             }
-            match self.caches.space.summaries()?.get(id) {
-                Some(_) => Ok(()),
-                None => Err(self.no_belief(id)),
+            if !is_listed()? {
+                return Err(self.no_belief(id));
             }
+            space.check_removals_leave()
         })
     }
 
     /// [Erases](Space::erase) a belief from the disks of all nodes. Its episodes form no belief
     /// again, but others can. Waits and reports like [`erase_episodes`](Self::erase_episodes).
     pub fn erase(&self, id: &str, timeout: Duration) -> Result<Vec<ErasedNode>> {
-        self.delete(|space| match self.patterns_of(id) {
-            Err(error)
-                if error.kind() == ErrorKind::NotFound && space.inspect().has_traces(id)? =>
-            {
-                space.erase([id], timeout)
-            }
-            patterns => space.erase(patterns?, timeout),
+        self.delete(|space| {
+            let nodes = match self.patterns_of(id) {
+                Err(error)
+                    if error.kind() == ErrorKind::NotFound && space.inspect().has_traces(id)? =>
+                {
+                    space.erase([id], timeout)?
+                }
+                patterns => space.erase(patterns?, timeout)?,
+            };
+            space.check_deletion_complete()?;
+            Ok(nodes)
         })
     }
 
     /// [Erases all that the tenant has held](crate::Maintenance::erase_space) from the disks of all
-    /// nodes. Waits and reports like [`erase_episodes`](Self::erase_episodes). Repeat the call until
-    /// every node is done.
+    /// nodes. Waits and reports like [`erase_episodes`](Self::erase_episodes). Repeat the call
+    /// until every node is done.
     ///
     /// Fails with [`ErrorKind::NotFound`] if the tenant has never held anything on this node.
     pub fn erase_all(&self, timeout: Duration) -> Result<Vec<ErasedNode>> {
@@ -124,7 +136,8 @@ impl Tenant {
         })
     }
 
-    /// Returns all patterns of a current or removed belief. Fails if this node may not know them.
+    /// Returns the readable patterns of a current or removed belief. Fails if this node is not
+    /// ready.
     fn patterns_of(&self, id: &str) -> Result<Vec<PatternId>> {
         match self.caches.feed.complete() {
             // A lost pattern must not keep a wrong belief from being removed.

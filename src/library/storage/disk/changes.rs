@@ -3,12 +3,13 @@
 use std::io;
 
 use consilience_crdt::model::codec::read;
-use consilience_crdt::model::{Key, SpaceName};
+use consilience_crdt::model::{Actor, Key, PatternId, SpaceName};
 
 use super::Disk;
 use super::unchecked::{Added, ChangedPattern, Unchecked};
 use crate::storage::index::Batch;
 use crate::storage::index::rows::{UNCHECKED, damaged};
+use crate::storage::sharing::lock;
 
 impl Disk {
     /// Returns the patterns that have changed since the last call, by space.
@@ -53,6 +54,21 @@ impl Disk {
         } else if self.log.files().has_earlier_format() {
             // The version that wrote the record may have left the retraction for later.
             self.mark_unchecked(space);
+        }
+    }
+
+    /// A replayed retraction is not noted, because an earlier process has seen it.
+    pub(in crate::storage) fn note_retraction(
+        &self,
+        space: u16,
+        pattern: &PatternId,
+        actor: Actor,
+    ) {
+        if self.replayed_from.is_none() {
+            let mut all = lock(&self.reader.retractions);
+            all.entry(space)
+                .or_default()
+                .insert((pattern.clone(), actor));
         }
     }
 

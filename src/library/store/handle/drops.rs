@@ -24,12 +24,6 @@ impl Store {
 
     /// Fails if the space was dropped or is being dropped. A missing space passes.
     pub(crate) fn check_not_dropping(&self, space: &SpaceName) -> Result<()> {
-        // The error for a missing space lists all others, which is slow if there are many.
-        if let Some(local) = self.local()
-            && local.writer.space(space).is_none()
-        {
-            return local.writer.check_not_dropped(space);
-        }
         match self.generation(space) {
             Err(error) if error.is_about_a_drop() => Err(error),
             _ => Ok(()),

@@ -15,7 +15,7 @@ const BATCH_SIZE: usize = 256;
 pub fn count(store: &Store) -> Result<BTreeMap<String, usize>> {
     let mut counts = BTreeMap::new();
     for space in replicated_spaces(store)? {
-        for pattern in space.readable().iter() {
+        for pattern in &space.readable() {
             for opinion in pattern?.sources.opinions {
                 *counts.entry(opinion.replica.to_string()).or_default() += 1;
             }
@@ -29,7 +29,7 @@ pub fn remove(store: &Store, replicas: &[&str]) -> Result<usize> {
     let mut changed = 0;
     for space in replicated_spaces(store)? {
         let mut ids = Vec::new();
-        for pattern in space.readable().iter() {
+        for pattern in &space.readable() {
             let pattern = pattern?;
             let mut opinions = pattern.sources.opinions.iter();
             if opinions.any(|opinion| replicas.contains(&opinion.replica)) {

@@ -4,7 +4,8 @@
 //! of such writes only repeat what was erased:
 //!
 //! - A removal copies the pattern to its tombstone, along with the dots of some of its entries. The
-//!   tombstone goes if the erasure has removed one of those entries.
+//!   tombstone goes if the erasure has removed one of those entries. Otherwise it only loses an
+//!   engine's quote of an erased episode.
 //! - An engine cites or quotes erased episodes. They are retracted unless the pattern is exempt,
 //!   and what only engines have written goes with the last of them.
 //!
@@ -82,9 +83,31 @@ impl Erased {
         (!plan.removes.is_empty()).then_some(plan)
     }
 
-    /// Plans the event that removes erased content from the tombstone with these `entries`. A
-    /// concurrent removal of what was written after the erasure keeps its copy.
-    pub fn purge_tombstone(&self, id: &PatternId, entries: &Entries) -> Option<Planned> {
+    /// Returns the quotes of erased episodes in a tombstone, unless its pattern is exempt or had
+    /// manual writes.
+    pub fn trashed_quotes(&self, tombstone: &Pattern) -> Vec<Text> {
+        let mut sources = tombstone.episodes.iter().filter_map(source_of);
+        if !sources.all(|dot| dot.actor.is_engine()) {
+            return Vec::new();
+        }
+        let exemption = self.exemptions.of(&tombstone.id);
+        let is_kept = |episode: &str| !self.contains(&episode) || exemption.contains(&episode);
+        let texts = tombstone.texts();
+        texts
+            .filter(|text| !Quote::is_allowed(text, is_kept))
+            .cloned()
+            .collect()
+    }
+
+    /// Plans the event that removes erased content from the tombstone with these `entries` and
+    /// [`quotes`](Self::trashed_quotes). A concurrent removal of what was written after the erasure
+    /// keeps its copy.
+    pub fn purge_tombstone(
+        &self,
+        id: &PatternId,
+        entries: &Entries,
+        quotes: &[Text],
+    ) -> Option<Planned> {
         let mut stale = BTreeSet::new();
         let mut current = BTreeSet::new();
         for (dot, entry) in entries.iter() {
@@ -99,7 +122,8 @@ impl Erased {
             actors.insert(dot.actor);
         }
         if stale.is_empty() {
-            return None;
+            let plan = Planned::retract(id, entries, &BTreeSet::new(), quotes);
+            return (!plan.removes.is_empty()).then_some(plan);
         }
 
         let current = &current - &stale;

@@ -36,7 +36,6 @@ enum TombstonePlan {
 
 impl Store {
     /// Like [`Store::load`] for the space `name`, but fails unless its tombstones are merged too.
-    /// No error names another space.
     pub(crate) fn load_whole_space(&self, input: &mut dyn BufRead, name: &str) -> Result<Loaded> {
         let refuse = |why: &str| {
             let message = format!("cannot import \"{name}\": {why}");
@@ -58,7 +57,7 @@ impl Store {
         }
         let unit = match &dumps.units[..] {
             [] => return refuse("it was erased after the input was written"),
-            [unit] => unit,
+            [unit] if dumps.erased.is_empty() => unit,
             _ => return refuse("the input joins several backups, so import them one by one"),
         };
         if unit.tombstones.is_none() {
@@ -213,7 +212,7 @@ impl Dumps<'_> {
 
         let header = dump.pattern(&PatternId::new(ErasedHeader::ID)?, &self.spool)?;
         let erased = Tombstones::from(dump.snapshot(&self.spool)?).erased;
-        for pattern in space.readable().iter() {
+        for pattern in &space.readable() {
             let episodes = readable(pattern.map(|pattern| pattern.episodes))?;
             if episodes.iter().any(|episode| erased.contains(episode)) {
                 return Ok(true);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use consilience_crdt::model::{
-    Change, Entries, Entry, PatternId, Planned, SpaceName, Stamp, Versions,
+    Change, Entries, Entry, PatternId, Planned, SpaceName, Stamp, Text, Versions,
 };
 use consilience_crdt::replica::{RestoreActors, State};
 
@@ -121,12 +121,12 @@ impl Writer {
     }
 
     /// Removes what engines have copied from erased patterns, and the erased content of the
-    /// tombstones with these ids. The same commit asks all nodes to rewrite their logs.
+    /// tombstones with these ids and quotes. The same commit asks all nodes to rewrite their logs.
     pub fn erase_copies(
         &self,
         space: SpaceName,
         copies: Vec<EngineCopy>,
-        trashed: Vec<PatternId>,
+        trashed: Vec<(PatternId, Vec<Text>)>,
         erased: Arc<Erased>,
     ) -> Result<()> {
         self.wait(OWN_COMMIT, move |writer| {
@@ -137,8 +137,9 @@ impl Writer {
                 plans.extend(plan.map(|plan| (&space, &copy.pattern, plan)));
             }
             let tombstones = space_of(&space);
-            for id in &trashed {
-                let plan = erased.purge_tombstone(id, &writer.replica(&tombstones)?.entries(id)?);
+            for (id, quotes) in &trashed {
+                let entries = writer.replica(&tombstones)?.entries(id)?;
+                let plan = erased.purge_tombstone(id, &entries, quotes);
                 plans.extend(plan.map(|plan| (&tombstones, id, plan)));
             }
             if plans.is_empty() {

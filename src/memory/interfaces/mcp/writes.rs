@@ -230,6 +230,8 @@ fn delete(
     let mut output = target.in_context(run(&target))?.written_to(&target);
     let elsewhere = memories.matches_elsewhere(name, |other| Ok(has_matches(&other.view)));
     output.warnings.extend(elsewhere);
+    let loss = target.memory.space().check_deletion_complete().err();
+    output.warnings.extend(loss.map(|error| error.to_string()));
     Ok(output)
 }
 

@@ -147,7 +147,9 @@ impl Memories {
             Change::DeleteAbout { about, .. } => {
                 let ids = Vec::from_iter(ids_about(&memory, &about)?);
                 let body = self.describe_deletion(&scope, &memory, &ids, Some(&about))?;
-                if memory.forget(&ids)? == 0 {
+                let count = memory.forget(&ids)?;
+                memory.space().check_deletion_complete()?;
+                if count == 0 {
                     return Ok(None);
                 }
                 body

@@ -8,6 +8,9 @@
 //! Each sync therefore saves a checksum of every **sealed** segment that the next open will replay,
 //! and that open compares them first. Older segments need none, because sled has pointers into them
 //! and reports a page that it cannot read.
+//!
+//! Two cases go unchecked: the segments sealed between the last sync and a crash, and all segments
+//! on Windows, where sled's lock keeps its file from being read.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -62,7 +65,7 @@ impl SealedSegments {
     /// Reads each segment once, and does nothing unless one has been sealed since the last call.
     pub fn save(&mut self, directory: &Path, log_end: Lsn) -> io::Result<()> {
         let unsealed = segment_start(log_end);
-        if unsealed == self.unsealed {
+        if unsealed == self.unsealed || !platform::CAN_READ_LOCKED_FILES {
             return Ok(());
         }
 

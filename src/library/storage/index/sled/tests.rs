@@ -132,6 +132,7 @@ fn replaced_blocks_leave_fewer_obsolete_pages_than_other_rows() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "segments have no checksums there")]
 fn damage_to_a_new_segment_leaves_an_earlier_state_or_an_error() {
     const SECTOR: usize = 4096;
     const SEGMENT: usize = SEGMENT_SIZE as usize;
@@ -189,6 +190,7 @@ fn fill_segments(index: &SledIndex, random: &mut fastrand::Rng) {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "segments have no checksums there")]
 fn a_crash_is_not_taken_for_damage_to_a_segment() {
     let directory = tempfile::tempdir().unwrap();
     let index = SledIndex::open(directory.path()).unwrap();
@@ -206,5 +208,6 @@ fn a_crash_is_not_taken_for_damage_to_a_segment() {
     SledIndex::wait_until_unlocked(directory.path());
     fs::write(generation.join("checksums"), checksums).unwrap();
 
-    assert!(rows(&SledIndex::open(directory.path()).unwrap()) == expected);
+    let is_kept = rows(&SledIndex::open(directory.path()).unwrap()) == expected;
+    assert!(is_kept);
 }

@@ -1,0 +1,101 @@
+//! Takes the weight of deleted episodes out of this node's opinions.
+//!
+//! When deletions retract episodes that this node's engine has cited, the node caps its weight at
+//! the citations that remain, and withdraws its opinion if none does. An engine cites only what no
+//! other node has, so a node whose own citations are untouched changes nothing, even if it has
+//! none. No node changes the opinion of another.
+
+use std::collections::BTreeSet;
+
+use consilience_crdt::model::{Change, Observation, Opinion, Part, PatternId, ReplicaId, Snapshot};
+
+use super::run::Run;
+use super::series::Series;
+use crate::process::Call;
+use crate::writer::Result;
+
+/// This node's opinion on a pattern and its continuations.
+struct Held {
+    /// The patterns, the last one first.
+    parts: Vec<PatternId>,
+    /// The pattern that has the newest opinion.
+    holder: PatternId,
+    opinion: Opinion,
+}
+
+impl Run<'_> {
+    /// Caps the opinions on the patterns that have lost citations of this node.
+    pub fn cap_weights(&mut self) -> Result<()> {
+        let space = &self.spaces.patterns;
+        if self.state.tombstones.has_deletions() {
+            self.state.thinned.extend(space.call(Call::take_thinned)?);
+        }
+        if self.state.thinned.is_empty() {
+            return Ok(());
+        }
+
+        let own = space.store.incarnations()?.replica;
+        let thinned = &self.state.thinned;
+        let mut changes = Vec::new();
+        for held in space.with_beliefs(|patterns, _| held_opinions(patterns, thinned, own))? {
+            let weight = held.opinion.weight.max(1) as usize;
+            let count = |space| Call::count_own_citations(space, held.parts.clone(), weight);
+            match space.call(count)? {
+                // An older opinion on another part would count instead.
+                0 => changes.extend(held.parts.into_iter().map(Change::Withdraw)),
+                remaining if remaining < weight => changes.push(held.capped(remaining)),
+                _ => {}
+            }
+        }
+        // The engine has not reported these changes.
+        let report = self.report.clone();
+        self.apply_changes(changes)?;
+        self.report = report;
+        self.state.thinned.clear();
+        Ok(())
+    }
+}
+
+impl Held {
+    /// Returns the change that repeats the opinion with less weight.
+    fn capped(self, weight: usize) -> Change {
+        Change::Observe(Observation {
+            pattern: self.holder,
+            episodes: BTreeSet::new(),
+            description: None,
+            opinion: Some((self.opinion.confidence, self.opinion.strength)),
+            weight: u32::try_from(weight).ok(),
+            // At the same time, the lower weight would count as the older opinion.
+            at: Some(self.opinion.next_time()),
+        })
+    }
+}
+
+/// Returns the opinion of `own` on each series that has one of the `thinned` patterns.
+fn held_opinions(patterns: &Snapshot, thinned: &BTreeSet<PatternId>, own: ReplicaId) -> Vec<Held> {
+    let parts: BTreeSet<_> = thinned.iter().map(Part::of).collect();
+    let series: BTreeSet<_> = parts.iter().map(|part| part.series).collect();
+    // The id of a continuation does not reveal that of its first pattern.
+    let firsts: Vec<_> = if parts.iter().all(|part| part.number == 0) {
+        thinned.iter().collect()
+    } else {
+        let is_first = |part: Part| part.number == 0 && series.contains(&part.series);
+        patterns
+            .keys()
+            .filter(|id| is_first(Part::of(id)))
+            .collect()
+    };
+
+    let held = |first: &PatternId| {
+        let series = Series::find(patterns, first);
+        let opinion = *series.opinion_of(own)?;
+        let mut parts = series.parts();
+        let holder = parts.rfind(|part| part.sources.opinions.contains(&opinion))?;
+        Some(Held {
+            parts: series.parts().rev().map(|part| part.id.clone()).collect(),
+            holder: holder.id.clone(),
+            opinion,
+        })
+    };
+    firsts.into_iter().filter_map(held).collect()
+}

@@ -795,3 +795,42 @@ fn a_retraction_from_a_continuation_without_an_embedding_lasts() {
         ],
     );
 }
+
+#[test]
+fn a_belief_that_awaits_another_embedding_keeps_its_matches() {
+    run(
+        250_663,
+        &[
+            (0, 0, Forget(43)),
+            (0, 0, Learn(0)),
+            (0, 0, LoseIndex),
+            (0, 0, Forget(15)),
+            (1, 0, Learn(0)),
+            (1, 0, Overhear(0)),
+            (2, 0, Forget(54)),
+            (2, 0, Pull(0)),
+            (2, 0, ForgetMany(57)),
+            (2, 0, Learn(0)),
+            (2, 0, Pull(0)),
+            (2, 0, Compact),
+            (2, 0, Pull(1)),
+            (2, 0, Forget(42)),
+            (2, 0, Overhear(41)),
+            (2, 0, Check),
+            (2, 0, Learn(0)),
+            (2, 0, Check),
+            (2, 0, Forget(10)),
+            (2, 0, Learn(0)),
+            (2, 0, RestoreTenant(23)),
+            (2, 0, ForgetMany(45)),
+            (2, 0, Crash(0)),
+            (2, 0, Learn(0)),
+            (1, 0, Learn(0)),
+            (1, 0, ForgetMany(58)),
+            (1, 0, Check),
+            (1, 0, Pull(2)),
+            (1, 0, Forget(37)),
+            (1, 0, Forget(6)),
+        ],
+    );
+}

@@ -53,10 +53,8 @@ impl Run<'_> {
         let known = space.with_beliefs(|patterns, cache| {
             let leaders = founders.outdated(patterns, &cache.groups).into_keys();
             outdated.extend(leaders.flat_map(|leader| cache.groups.members(&leader)));
-            // A known match skips the embedding, which a replacement needs.
             matches.take_valid(tombstone_index, |id| {
-                let pattern = cache.filter.get(patterns, id)?;
-                pattern.meaning().filter(|_| !outdated.contains(id))
+                cache.filter.get(patterns, id)?.meaning()
             })
         })?;
 
@@ -64,7 +62,7 @@ impl Run<'_> {
             repeated,
             mut checked,
             times,
-        } = Validated::new(observations, &known, &mut self.report)?;
+        } = Validated::new(observations, &known, &outdated, &mut self.report)?;
         tombstone_index.put_backlog_first(&mut checked);
         let mut ignored = IgnoredFields::new();
         let own_replica = space.store.incarnations()?.replica;
@@ -164,10 +162,12 @@ struct Validated<'a> {
 }
 
 impl<'a> Validated<'a> {
-    /// Skips the embeddings with a `known` match, and lists invalid observations in `report`.
+    /// Skips the embeddings with a `known` match, unless they may replace that of an `outdated`
+    /// pattern. Lists invalid observations in `report`.
     fn new(
         observations: &mut dyn Iterator<Item = Observation>,
         known: &'a HashMap<Digest, PatternId>,
+        outdated: &BTreeSet<PatternId>,
         report: &mut Report,
     ) -> Result<Self> {
         let mut checked = Vec::new();
@@ -176,10 +176,10 @@ impl<'a> Validated<'a> {
         for mut observation in observations {
             let key = Matches::key(&observation);
             let target = key.and_then(|key| known.get(&key));
-            if target.is_some() {
-                observation.embedding = None;
-            } else {
-                times.extend(observation.take_episode_times());
+            match target {
+                Some(target) if outdated.contains(target) => {}
+                Some(_) => observation.embedding = None,
+                None => times.extend(observation.take_episode_times()),
             }
             let id = observation.pattern.clone();
             match (observation.validate(), target) {

@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use consilience_crdt::model::{
-    Change, Embedding, EpisodeId, NewDescription, Observation, Part, Pattern, PatternId, ReplicaId,
-    Snapshot,
+    Change, Digest, Embedding, EpisodeId, NewDescription, Observation, Part, Pattern, PatternId,
+    ReplicaId, Snapshot,
 };
 
+use super::matches::digest_of;
 use crate::beliefs::{BeliefCache, Groups};
 use crate::process::Call;
 use crate::store::Space;
@@ -29,9 +30,16 @@ pub struct Founders {
     cursor: Option<Cursor>,
     /// The sentinels that have said which patterns those are.
     erased: Arc<Erased>,
-    /// Some founders of each pattern, or `None` if an embedding has none left. While these remain,
-    /// a large pattern need not be read again.
-    by_pattern: BTreeMap<PatternId, Option<BTreeSet<EpisodeId>>>,
+    by_pattern: BTreeMap<PatternId, Checked>,
+}
+
+/// The result of the last check of a pattern.
+struct Checked {
+    /// The digest of the embedding that the pattern showed.
+    embedding: Digest,
+    /// Some founders, or `None` if an embedding has none left. While these remain, the pattern need
+    /// not be read again.
+    founders: Option<BTreeSet<EpisodeId>>,
 }
 
 impl Founders {
@@ -54,23 +62,44 @@ impl Founders {
             }
             let mut queries = Vec::new();
             for id in suspects {
-                let known = self.by_pattern.remove(&id).flatten();
+                let checked = self.by_pattern.remove(&id);
                 // A continuation has a copy of the first pattern's embedding.
-                if patterns
-                    .get(&id)
-                    .is_some_and(|each| each.embedding.is_some())
-                    && Part::of_continuation(&id).is_none()
-                    && erased.had_episodes_deleted(&id)
-                {
-                    queries.push((id, known.unwrap_or_default()));
+                let Some(pattern) = patterns.get(&id).filter(|_| Part::of_continuation(&id).is_none()) else {
+                    continue;
+                };
+                let Some(embedding) = pattern.embedding.as_deref().map(digest_of) else {
+                    continue;
+                };
+                match checked {
+                    Some(checked)
+                        if checked.embedding == embedding
+                            && matches!(&checked.founders, Some(ids) if ids.is_subset(&pattern.episodes)) =>
+                    {
+                        self.by_pattern.insert(id, checked);
+                    }
+                    Some(checked) => queries.push((id, embedding, checked.founders)),
+                    None if erased.had_episodes_deleted(&id) => queries.push((id, embedding, None)),
+                    None => {}
                 }
             }
             queries
         })?;
-        if !queries.is_empty() {
-            let ids = Vec::from_iter(queries.iter().map(|(id, _)| id.clone()));
-            let founders = space.call(|space| Call::founders(space, queries))?;
-            self.by_pattern.extend(ids.into_iter().zip(founders));
+        if queries.is_empty() {
+            return Ok(());
+        }
+
+        let known = queries
+            .iter()
+            .map(|(id, _, known)| (id.clone(), known.clone().unwrap_or_default()));
+        let found = space.call(|space| Call::founders(space, known.collect()))?;
+        for ((id, embedding, _), founders) in queries.into_iter().zip(found) {
+            self.by_pattern.insert(
+                id,
+                Checked {
+                    embedding,
+                    founders,
+                },
+            );
         }
         Ok(())
     }
@@ -83,7 +112,7 @@ impl Founders {
         groups: &Groups,
     ) -> BTreeMap<PatternId, Vec<PatternId>> {
         let mut outdated = BTreeMap::<_, Vec<_>>::new();
-        for (id, founders) in &self.by_pattern {
+        for (id, Checked { founders, .. }) in &self.by_pattern {
             let (Some(first), Some(leader)) = (patterns.get(id), groups.leader(id)) else {
                 continue;
             };

@@ -68,6 +68,6 @@ impl Matches {
 }
 
 /// The result never leaves this process, so the hash need not be cryptographic.
-fn digest_of(embedding: &[f32]) -> Digest {
+pub fn digest_of(embedding: &[f32]) -> Digest {
     Digest(XxHash3_128::oneshot(bytemuck::cast_slice(embedding)).to_le_bytes())
 }

@@ -17,7 +17,6 @@ mod newest;
 mod panics;
 mod reader;
 mod rebuild;
-mod retractions;
 mod sharing;
 #[cfg(feature = "internals")]
 mod sim;

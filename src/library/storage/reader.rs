@@ -3,6 +3,8 @@
 //! A pattern's row in the index holds the log locations of its embeddings and texts. These are read
 //! from the log and verified against their digests.
 
+mod retractions;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
@@ -14,6 +16,7 @@ use consilience_crdt::model::{
 };
 use consilience_crdt::replica::{self, Excerpt, Place, Places, Position, Record, check_content};
 
+use self::retractions::Retractions;
 use super::blocks::{
     Detail, Head, LOOKUPS_PER_BATCH, PatternRows, Question, Row, Rows, Table, answered,
     corrections, count_episodes, lookups, owner_of,
@@ -27,7 +30,6 @@ use super::log::fingerprint::Fingerprint;
 use super::log::runs::Runs;
 use super::log::{self, RawRecord};
 use super::lost::read_bound;
-use super::retractions::Retractions;
 use super::sharing::lock;
 use crate::tombstone::EpisodeDigest;
 
@@ -47,7 +49,7 @@ pub struct Reader {
     pub(super) applying: Arc<RwLock<Arc<Batch>>>,
     pub(super) files: Arc<dyn Files>,
     pub(super) runs: Arc<Mutex<Runs>>,
-    pub(super) retractions: Arc<Mutex<Retractions>>,
+    pub retractions: Arc<Retractions>,
     pub(super) is_index_incomplete: bool,
 }
 

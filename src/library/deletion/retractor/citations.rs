@@ -14,8 +14,8 @@ impl Retractor {
     /// Returns the patterns in which deletions have retracted such episodes since the last call.
     pub fn take_thinned(&self, space: &SpaceName) -> Result<BTreeSet<PatternId>> {
         let number = self.writer.existing(space)?.number;
-        let reader = self.writer.reader();
-        if !reader.has_retractions(number) {
+        let retractions = self.writer.reader().retractions.clone();
+        if !retractions.has_any(number) {
             return Ok(BTreeSet::new());
         }
 
@@ -24,7 +24,7 @@ impl Retractor {
         let erased = (!own.is_empty()).then(|| self.erased(&space_of(space)));
         let erased = erased.transpose()?.unwrap_or_default();
         // A peer sends its retractions before the record that a deletion has caused them.
-        let taken = reader.take_retractions(number, |pattern, actor| {
+        let taken = retractions.take(number, |pattern, actor| {
             !own.contains(actor) || erased.had_episodes_deleted(pattern)
         });
         let of_own = taken.into_iter().filter(|(_, actor)| own.contains(actor));

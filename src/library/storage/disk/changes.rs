@@ -9,7 +9,6 @@ use super::Disk;
 use super::unchecked::{Added, ChangedPattern, Unchecked};
 use crate::storage::index::Batch;
 use crate::storage::index::rows::{UNCHECKED, damaged};
-use crate::storage::sharing::lock;
 
 impl Disk {
     /// Returns the patterns that have changed since the last call, by space.
@@ -65,10 +64,7 @@ impl Disk {
         actor: Actor,
     ) {
         if self.replayed_from.is_none() {
-            let mut all = lock(&self.reader.retractions);
-            all.entry(space)
-                .or_default()
-                .insert((pattern.clone(), actor));
+            self.reader.retractions.note(space, pattern, actor);
         }
     }
 

@@ -24,7 +24,7 @@ use crate::writer::{Cursor, Result};
 /// be replaced sooner.
 const FOUNDERS_MAX: usize = 100;
 
-/// What a feed knows of the patterns that have lost episodes to deletions.
+/// A cache of the founders of each pattern that has lost episodes to deletions.
 #[derive(Default)]
 pub struct Founders {
     cursor: Option<Cursor>,

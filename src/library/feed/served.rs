@@ -133,7 +133,7 @@ impl ServedBeliefs {
     /// none while it may not serve any.
     pub fn complete(&self) -> Result<Arc<Listing>> {
         let space = &self.reader.spaces.patterns;
-        // Asked first, so that a space that arrives meanwhile is not taken for an empty one.
+        // Checked before the read, so that a space that arrives concurrently does not seem empty.
         let may_be_empty = !space.exists()? && !space.store.awaits_first_sync()?;
         let mut cache = lock(&self.cache);
         self.refresh(&mut cache);

@@ -169,8 +169,8 @@ impl Host {
     ///
     /// Stores nothing, and fails with [`ErrorKind::Invalid`], if the removals of the tenant would
     /// be left behind: the input is a plain dump, or this node has an unrelated tenant of that
-    /// name. The same goes for a tenant that was erased here since the export. The error for a
-    /// damaged input can quote any part of it.
+    /// name. The same goes for a tenant that was erased here since the export. The cause of a damaged
+    /// input is logged and not returned, because it can quote another tenant.
     pub fn import(&self, tenant: impl AsRef<str>, input: &mut dyn BufRead) -> Result<Loaded> {
         let tenant = self.tenant(tenant)?;
         let store = &self.0.store;

@@ -115,3 +115,21 @@ fn an_import_that_would_lose_removals_or_mix_tenants_stores_nothing() {
     refuses(&old, "acme", &backup, "erased");
     assert_eq!(listing(&old), []);
 }
+
+#[test]
+fn the_error_for_a_damaged_backup_quotes_no_other_tenant() {
+    let mut backup = Vec::new();
+    old_host().store().dump(&mut backup).unwrap();
+    let backup = String::from_utf8(backup).unwrap();
+
+    let new = new_host();
+    let mut inputs = vec![backup.replace("\"rival\"", "\"rival\\u0000\"")];
+    let line_ends = backup.trim_end().match_indices('\n');
+    inputs.extend(line_ends.map(|(end, _)| backup[..=end].to_string()));
+    for input in inputs {
+        let error = new.import("acme", &mut input.as_bytes()).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
+        assert!(!format!("{error} {error:?}").contains("rival"), "{error}");
+    }
+    assert_eq!(listing(&new), []);
+}

@@ -44,6 +44,11 @@ impl Store {
         let is_missing = "the input has no space of that name";
         let dumps = match self.read_dumps(input, Some(name), LoadMode::Load) {
             Err(error) if error.kind() == ErrorKind::NotFound => return refuse(is_missing),
+            // The cause can quote another space, so only the operator sees it.
+            Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Damaged) => {
+                tracing::warn!(space = name, %error, "cannot import an invalid input");
+                return refuse("the input is damaged or is not an export: the log has the cause");
+            }
             dumps => dumps?,
         };
 

@@ -224,6 +224,16 @@ impl DescriptionParts {
     /// The empty set, which is the default.
     pub const NONE: Self = Self(0);
 
+    /// Returns the set with these [bits](Self::bits), and ignores unknown ones.
+    pub fn from_bits(bits: u8) -> Self {
+        Self(bits & Self::ALL.0)
+    }
+
+    /// Returns 1 for the label, plus 2 for the embedding, 4 for the text and 8 for the metadata.
+    pub fn bits(self) -> u8 {
+        self.0
+    }
+
     /// Returns the complement of this set.
     #[must_use]
     pub fn complement(self) -> Self {

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::description::{DescriptionParts, Stamp};
+use super::description::{Description, DescriptionParts, Stamp};
 use super::entries::Entries;
 use super::event::Entry;
 use super::ids::{Dot, EpisodeId};
@@ -30,6 +30,21 @@ impl Entries {
         authors.any(|author| dot.actor.restores(author))
     }
 
+    /// Returns the parts of the description that users have written, or `None` if nothing is
+    /// [from an engine](Self::is_from_engine).
+    pub fn manual_parts(&self) -> Option<DescriptionParts> {
+        let mut parts = DescriptionParts::NONE;
+        let mut has_engine_entry = false;
+        for (dot, entry) in self.iter() {
+            if self.is_from_engine(dot) {
+                has_engine_entry = true;
+            } else if let Some(description) = &entry.description {
+                parts = parts.or(description.parts());
+            }
+        }
+        has_engine_entry.then_some(parts)
+    }
+
     /// Returns a founder of each embedding, or `None` if one has lost them all. Returns none if any
     /// embedding is manual, because engines never replace that.
     pub fn founders(&self) -> Option<BTreeSet<EpisodeId>> {
@@ -45,6 +60,28 @@ impl Entries {
             *founder = entry.episodes.last().max(*founder);
         }
         founders.into_values().map(Option::<&_>::cloned).collect()
+    }
+}
+
+impl Entry {
+    /// Takes all but the `manual` parts out of the description, and returns them in an entry that
+    /// counts as an engine's once it is restored. Its embedding has no founders.
+    #[must_use]
+    pub fn split_off_engine_parts(&mut self, manual: DescriptionParts, stamp: Stamp) -> Self {
+        let Some(description) = self.description.take() else {
+            return Self::default();
+        };
+        self.description = description.only(manual).map(Box::new);
+        let as_engine = |parts| Description {
+            weight: 0,
+            stamp: Some(stamp),
+            ..parts
+        };
+        let rest = description.only(manual.complement());
+        Self {
+            description: rest.map(as_engine).map(Box::new),
+            ..Self::default()
+        }
     }
 }
 

@@ -73,7 +73,7 @@ impl Run<'_> {
             if outdated.contains(target)
                 && !new.episodes.is_empty()
                 && new.embedding().is_some()
-                && !erasures.is_some_and(|filter| filter.has_thinned(new.pattern.as_str()))
+                && !erasures.is_some_and(|filter| filter.has_lost_episodes(new.pattern.as_str()))
             {
                 replacing
                     .entry(target.clone())

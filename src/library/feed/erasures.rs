@@ -28,7 +28,7 @@ pub struct ErasureFilter {
     /// The time of the oldest episode that was kept. Undated ones are current.
     pub oldest: Cell<u64>,
     /// The ids of the observations that have lost an episode here.
-    thinned: RefCell<BTreeSet<String>>,
+    with_lost_episodes: RefCell<BTreeSet<String>>,
 }
 
 impl ErasureFilter {
@@ -39,14 +39,14 @@ impl ErasureFilter {
             erasure: space.call(Call::space_erasure)?,
             dropped: Cell::new(0),
             oldest: milliseconds(environment::now()).into(),
-            thinned: RefCell::default(),
+            with_lost_episodes: RefCell::default(),
         })
     }
 
     /// Whether an observation with this id has cited an episode that was dropped. Its embedding may
     /// derive from that episode.
-    pub fn has_thinned(&self, id: &str) -> bool {
-        self.thinned.borrow().contains(id)
+    pub fn has_lost_episodes(&self, id: &str) -> bool {
+        self.with_lost_episodes.borrow().contains(id)
     }
 
     /// Filters the episodes of each observation, and drops those of which nothing may be stored.
@@ -100,7 +100,7 @@ impl ErasureFilter {
         self.dropped
             .set(self.dropped.get() + count - new.episodes.len());
         self.erased.filter(&mut new.episodes);
-        self.note_thinned(new, count);
+        self.note_lost_episodes(new, count);
         !new.episodes.is_empty()
     }
 
@@ -110,16 +110,18 @@ impl ErasureFilter {
         batch.retain_mut(|new| {
             let count = new.episodes.len();
             new.episodes.retain(|episode| !deleted.contains(episode));
-            self.note_thinned(new, count);
+            self.note_lost_episodes(new, count);
             count == 0 || !new.episodes.is_empty()
         });
         Ok(batch)
     }
 
     /// Records an observation that has some of its `count` episodes left, but not all.
-    fn note_thinned(&self, new: &Observation, count: usize) {
+    fn note_lost_episodes(&self, new: &Observation, count: usize) {
         if (1..count).contains(&new.episodes.len()) {
-            self.thinned.borrow_mut().insert(new.pattern.clone());
+            self.with_lost_episodes
+                .borrow_mut()
+                .insert(new.pattern.clone());
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::writer::{Cursor, Result};
 /// be replaced sooner.
 const FOUNDERS_MAX: usize = 100;
 
-/// A cache of the founders of each pattern that has lost episodes to deletions.
+/// A cache of the founders of each pattern that may have lost episodes to deletions.
 #[derive(Default)]
 pub struct Founders {
     cursor: Option<Cursor>,
@@ -78,7 +78,10 @@ impl Founders {
                         self.by_pattern.insert(id, checked);
                     }
                     Some(checked) => queries.push((id, embedding, checked.founders)),
-                    None if erased.had_episodes_deleted(&id) => queries.push((id, embedding, None)),
+                    // A pattern can also lose episodes in the trash, and return as a manual write.
+                    None if erased.had_episodes_deleted(&id) || pattern.sources.has_manual_writes => {
+                        queries.push((id, embedding, None));
+                    }
                     None => {}
                 }
             }

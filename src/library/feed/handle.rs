@@ -192,7 +192,7 @@ impl Feed {
         if result.is_err() {
             // The index may contain updates that were never written.
             *state = State {
-                thinned: std::mem::take(&mut state.thinned),
+                overweight: std::mem::take(&mut state.overweight),
                 ..State::default()
             };
         }
@@ -206,8 +206,8 @@ impl Feed {
             return Ok(());
         }
         let mut state = lock(&self.state);
-        state.thinned.extend(space.call(Call::take_thinned)?);
-        if state.thinned.is_empty() {
+        state.overweight.extend(space.call(Call::take_overweight)?);
+        if state.overweight.is_empty() {
             return Ok(());
         }
         drop(state);
@@ -273,7 +273,7 @@ impl Feed {
         };
         *state = State {
             generation: state.generation,
-            thinned: std::mem::take(&mut state.thinned),
+            overweight: std::mem::take(&mut state.overweight),
             ..State::default()
         };
         self.spaces.patterns.release_view()

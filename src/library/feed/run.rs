@@ -42,7 +42,7 @@ pub struct State {
     pub matches: Matches,
     pub founders: Founders,
     /// The patterns on which this node has yet to cap its weight. Kept after an error.
-    pub thinned: BTreeSet<PatternId>,
+    pub overweight: BTreeSet<PatternId>,
     /// The writes of this feed, as last reported to the store.
     pub recorded: Option<EngineWrites>,
 }

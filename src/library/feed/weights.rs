@@ -28,16 +28,18 @@ impl Run<'_> {
     pub fn cap_weights(&mut self) -> Result<()> {
         let space = &self.spaces.patterns;
         if self.state.tombstones.has_deletions() {
-            self.state.thinned.extend(space.call(Call::take_thinned)?);
+            self.state
+                .overweight
+                .extend(space.call(Call::take_overweight)?);
         }
-        if self.state.thinned.is_empty() {
+        if self.state.overweight.is_empty() {
             return Ok(());
         }
 
         let own = space.store.incarnations()?.replica;
-        let thinned = &self.state.thinned;
+        let overweight = &self.state.overweight;
         let mut changes = Vec::new();
-        for held in space.with_beliefs(|patterns, _| held_opinions(patterns, thinned, own))? {
+        for held in space.with_beliefs(|patterns, _| held_opinions(patterns, overweight, own))? {
             let weight = held.opinion.weight.max(1) as usize;
             let count = |space| Call::count_own_citations(space, held.parts.clone(), weight);
             match space.call(count)? {
@@ -51,7 +53,7 @@ impl Run<'_> {
         let report = self.report.clone();
         self.apply_changes(changes)?;
         self.report = report;
-        self.state.thinned.clear();
+        self.state.overweight.clear();
         Ok(())
     }
 }
@@ -71,13 +73,17 @@ impl Held {
     }
 }
 
-/// Returns the opinion of `own` on each series that has one of the `thinned` patterns.
-fn held_opinions(patterns: &Snapshot, thinned: &BTreeSet<PatternId>, own: ReplicaId) -> Vec<Held> {
-    let parts: BTreeSet<_> = thinned.iter().map(Part::of).collect();
+/// Returns the opinion of `own` on each series that has one of the `overweight` patterns.
+fn held_opinions(
+    patterns: &Snapshot,
+    overweight: &BTreeSet<PatternId>,
+    own: ReplicaId,
+) -> Vec<Held> {
+    let parts: BTreeSet<_> = overweight.iter().map(Part::of).collect();
     let series: BTreeSet<_> = parts.iter().map(|part| part.series).collect();
     // The id of a continuation does not reveal that of its first pattern.
     let firsts: Vec<_> = if parts.iter().all(|part| part.number == 0) {
-        thinned.iter().collect()
+        overweight.iter().collect()
     } else {
         let is_first = |part: Part| part.number == 0 && series.contains(&part.series);
         patterns

@@ -43,7 +43,7 @@ use crate::writer::{
 
 /// The version of the encoding of all calls and results. A test in `calls/encoding.rs` fails if
 /// the encoding changes while this number does not.
-pub const VERSION: u32 = 10;
+pub const VERSION: u32 = 11;
 
 /// A call whose result has the type `T`.
 pub struct Request<T> {
@@ -358,8 +358,9 @@ calls! {
         -> Option<SpaceErasure>, Read, LONG, encode, Nothing
         => local.retractor.erasure(&space, mode)?;
     /// Returns the patterns that have lost citations of this node's engines since the last call.
-    take_thinned = TakeThinned(space: SpaceName) -> BTreeSet<PatternId>, Read, SHORT, encode, Nothing
-        => local.retractor.take_thinned(&space)?;
+    take_overweight = TakeOverweight(space: SpaceName)
+        -> BTreeSet<PatternId>, Read, SHORT, encode, Nothing
+        => local.retractor.take_overweight(&space)?;
     /// Counts the episodes that this node's engines have cited in some patterns, up to `enough`.
     count_own_citations = CountOwnCitations(space: SpaceName, patterns: Vec<PatternId>, enough: usize)
         -> usize, Read, LONG, encode, Nothing

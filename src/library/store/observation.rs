@@ -211,12 +211,16 @@ impl Observation {
         times.map(|(episode, time)| (episode, milliseconds(time)))
     }
 
+    /// Whether the observation has a label, a text, an embedding or metadata.
+    pub(super) fn is_described(&self) -> bool {
+        let has_label_or_text = self.label.is_some() || self.text.is_some();
+        has_label_or_text || self.embedding.is_some() || self.metadata.is_some()
+    }
+
     /// Lists the fields that will be dropped because they depend on a field that is not set.
     pub(crate) fn dropped_fields(&self) -> impl Iterator<Item = &'static str> {
         let has_opinion = self.confidence.or(self.strength).is_some();
-        let has_label_or_text = self.label.is_some() || self.text.is_some();
-        let is_described = has_label_or_text || self.embedding.is_some() || self.metadata.is_some();
-        let is_bare = !has_opinion && !is_described;
+        let is_bare = !has_opinion && !self.is_described();
         let weight = self.weight.map(|_| "weight (needs confidence)");
         let at = self.at.map(|_| "at (needs confidence or text)");
         weight.into_iter().chain(at).filter(move |_| is_bare)

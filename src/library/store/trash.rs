@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use consilience_crdt::model::{
-    Actor, Change, Dot, EPISODES_MAX, Entries, EpisodeId, Label, Pattern, PatternId, Planned,
-    Stamp, Text, drop_excess_episodes, system_time,
+    Actor, Change, DescriptionParts, Dot, EPISODES_MAX, Entries, EpisodeId, Label, Pattern,
+    PatternId, Planned, Stamp, Text, drop_excess_episodes, system_time,
 };
 use consilience_crdt::replica::State;
 use itertools::Itertools;
@@ -403,7 +403,7 @@ impl Trash<'_> {
     ///
     /// Its description counts as written now by this node, and engines can add to it again. Each
     /// node's confidence returns as it was. Text that was deleted more than 90 days ago is never
-    /// restored.
+    /// restored, and neither is an engine's pattern whose episodes have all been deleted.
     ///
     /// If nodes had written conflicting texts, all of them are restored, and are in conflict again.
     pub fn restore(&self, pattern: impl AsRef<str>) -> Result<bool> {
@@ -423,23 +423,31 @@ impl Trash<'_> {
         let is_listed = removal
             .iter()
             .any(|(record, _)| record.kept.is_some() || record.suppresses_reports());
-        if !is_listed && !self.hides_any(&id)? {
+        let is_emptied = removal
+            .iter()
+            .all(|(record, _)| record.is_emptied_by_deletions());
+        if is_emptied || !is_listed && !self.hides_any(&id)? {
             return Ok(false);
         }
 
         let mut observations = Vec::new();
-        let mut conflicts = Vec::new();
+        let mut states = Vec::new();
         for (record, tombstone) in removal {
             let restored = self.restoration(&record, &tombstone)?;
-            if restored.text.is_none() || tombstone.other_texts.is_empty() {
+            let mut other_texts = &tombstone.other_texts[..];
+            if restored.text.is_none() {
+                other_texts = &[];
+            }
+            let manual_parts = record.manual_parts.filter(|_| restored.is_described());
+            if other_texts.is_empty() && manual_parts.is_none() {
                 observations.push(restored);
             } else {
-                conflicts.push(self.with_conflict(restored, &tombstone.other_texts)?);
+                states.push(self.as_state(restored, other_texts, manual_parts)?);
             }
         }
         let changes = Observation::into_changes(observations)?;
         self.space
-            .call(|space| Call::undo_removal(space, changes, conflicts))?;
+            .call(|space| Call::undo_removal(space, changes, states))?;
         Ok(true)
     }
 
@@ -502,10 +510,14 @@ impl Trash<'_> {
         Ok(restored)
     }
 
-    /// Returns the state that has `restored` and the texts that conflict with it. An observation
-    /// replaces all texts, so they are restored like a backup, which adds the parts that a pattern
-    /// is missing.
-    fn with_conflict(&self, restored: Observation, other_texts: &[Text]) -> Result<State> {
+    /// Returns `restored` as a state, which is restored like a backup. An observation could not keep
+    /// the `other_texts` in conflict, nor leave all but the `manual_parts` to engines.
+    fn as_state(
+        &self,
+        restored: Observation,
+        other_texts: &[Text],
+        manual_parts: Option<DescriptionParts>,
+    ) -> Result<State> {
         let mut restored = restored.validate()?;
         let id = restored.pattern.clone();
         if let Some(hidden) = self.space.find(&id)?
@@ -527,19 +539,25 @@ impl Trash<'_> {
             |_| false,
             at,
         )?;
-        let others = Planned::other_texts(&id, other_texts, Stamp { at, by });
+        let stamp = Stamp { at, by };
+        let others = Planned::other_texts(&id, other_texts, stamp);
+
+        let manual_parts = manual_parts.unwrap_or(DescriptionParts::ALL);
+        let mut entries = Vec::new();
+        let mut contents = Vec::new();
+        for mut plan in shown.into_iter().chain(others) {
+            let of_engine = plan.writes.split_off_engine_parts(manual_parts, stamp);
+            entries.extend([plan.writes, of_engine]);
+            contents.extend(plan.contents);
+        }
 
         // The dots only keep the entries apart. Each entry is written as a new event.
         let actor = Actor::new(0);
-        let mut entries = Vec::new();
-        let mut contents = Vec::new();
-        for (plan, counter) in shown.into_iter().chain(others).zip(1..) {
-            entries.push((Dot { actor, counter }, plan.writes));
-            contents.extend(plan.contents);
-        }
+        let dots = (1..).map(|counter| Dot { actor, counter });
+        entries.retain(|entry| !entry.is_empty());
         Ok(State {
             pattern: id,
-            entries: entries.into_iter().collect(),
+            entries: dots.zip(entries).collect(),
             contents,
         })
     }

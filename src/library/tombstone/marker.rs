@@ -9,7 +9,7 @@ use std::fmt;
 
 use consilience_crdt::model::codec::{digest, with_encoding};
 use consilience_crdt::model::{
-    Actor, Digest, Dot, EpisodeId, Invalid, PatternId, SpaceName, Versions,
+    Actor, DescriptionParts, Digest, Dot, EpisodeId, Invalid, PatternId, SpaceName, Versions,
 };
 use data_encoding::BASE64;
 
@@ -76,6 +76,11 @@ pub fn id_digest(id: &impl AsRef<str>) -> Digest {
 /// Returns the episode that stands for a deleted one among the old evidence of a tombstone.
 pub fn placeholder(deleted: Digest) -> EpisodeId {
     EpisodeId::new(&format!("{PLACEHOLDER_PREFIX}{deleted}")).expect("the id is short")
+}
+
+/// Whether an episode of a tombstone is a [`placeholder`].
+pub fn is_placeholder(episode: &EpisodeId) -> bool {
+    evidence_digest(episode) != id_digest(episode)
 }
 
 /// Returns the digest of an episode, or that of the deleted one for which it is a [`placeholder`].
@@ -173,6 +178,9 @@ pub enum Marker<'a> {
     Complete,
     /// The dot of an entry that the pattern had when it was removed: see `erased/copies.rs`.
     Source(Actor, u64),
+    /// The parts of the removed description that users have written. Engines have written the
+    /// others. Without this marker, all parts count as manual.
+    ManualParts(DescriptionParts),
     /// The time at which the whole space was erased, in milliseconds since the Unix epoch.
     SpaceErasedAt(u64),
     /// The salted digest of a retired id.
@@ -319,6 +327,9 @@ impl<'a> Marker<'a> {
             ("round", _) if let Some(event) = value.strip_prefix("of-") => {
                 parse_event(event, Self::Source)?
             }
+            ("round", _) if let Some(bits) = value.strip_prefix("manual") => {
+                Self::ManualParts(DescriptionParts::from_bits(bits.parse().ok()?))
+            }
             ("salt", _) => Self::Salt(value),
             ("revision", _) => Self::Revision(value),
             ("earlier", _) => Self::Earlier(value.parse().ok()?),
@@ -415,6 +426,7 @@ impl fmt::Display for Marker<'_> {
             Self::OfSpace => write!(f, "space"),
             Self::Complete => write!(f, "complete"),
             Self::Source(actor, counter) => write!(f, "round-of-{actor}-{counter}"),
+            Self::ManualParts(parts) => write!(f, "round-manual{}", parts.bits()),
             Self::SpaceErasedAt(time) => write!(f, "cleared-{time}"),
             Self::Retired(id) => write!(f, "retired-{id}"),
             Self::Salt(salt) => write!(f, "salt-{salt}"),
@@ -529,6 +541,7 @@ mod tests {
             (Marker::OfSpace, "space"),
             (Marker::Complete, "complete"),
             (Marker::Source(Actor(15), 2), "round-of-000000000000000f-2"),
+            (Marker::ManualParts(DescriptionParts::TEXT), "round-manual4"),
             (Marker::SpaceErasedAt(7), "cleared-7"),
             (Marker::Retired(id), "retired-ID"),
             (Marker::Salt("0f"), "salt-0f"),

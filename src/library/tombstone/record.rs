@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use consilience_crdt::model::{Digest, EpisodeId, Pattern, PatternId};
+use consilience_crdt::model::{DescriptionParts, Digest, EpisodeId, Pattern, PatternId};
 
-use super::marker::{Marker, evidence_digest, id_digest};
+use super::marker::{Marker, evidence_digest, id_digest, is_placeholder};
 use super::threshold::Threshold;
 
 /// How long [`Trash::put`](crate::Trash::put) can be undone.
@@ -72,6 +72,8 @@ pub struct Tombstone {
     pub restored: BTreeSet<EpisodeId>,
     /// When and by whom the pattern was removed, if the tombstone keeps its label and text.
     pub kept: Option<(u64, String)>,
+    /// See [`Marker::ManualParts`].
+    pub manual_parts: Option<DescriptionParts>,
 }
 
 impl Tombstone {
@@ -123,6 +125,10 @@ impl Tombstone {
                 Marker::Undone(pattern) => tombstone.undone.extend([pattern]),
                 Marker::Kept { at, by } => {
                     tombstone.kept = tombstone.kept.take().max(Some((at, by.into())));
+                }
+                Marker::ManualParts(parts) => {
+                    tombstone.manual_parts =
+                        Some(tombstone.manual_parts.unwrap_or_default().or(parts));
                 }
                 Marker::KeptWithoutEmbedding
                 | Marker::KeptLabel
@@ -336,6 +342,15 @@ impl Tombstone {
     pub fn is_restorable(&self, episode: &EpisodeId) -> bool {
         let is_earlier = !self.earlier.is_empty() && self.earlier.contains(&id_digest(episode));
         !is_earlier && !self.is_retracted(episode)
+    }
+
+    /// Whether the removed pattern had nothing but what engines derived from episodes, all of which
+    /// have been deleted since.
+    pub fn is_emptied_by_deletions(&self) -> bool {
+        let mut evidence = self.removed.iter().chain(&self.reported);
+        self.manual_parts == Some(DescriptionParts::NONE)
+            && self.removed.iter().any(is_placeholder)
+            && !evidence.any(|episode| self.is_restorable(episode))
     }
 
     /// Whether the tombstone still holds text that was deleted more than 90 days before `now`, in

@@ -176,6 +176,9 @@ fn removal_updates(
         .chain(own.map(|(dot, _)| dot.clone()))
         .take(SOURCES_MAX);
     flags.extend(sources.map(|dot| Marker::Source(dot.actor, dot.counter)));
+    if kept.is_none() {
+        flags.extend(entries.manual_parts().map(Marker::ManualParts));
+    }
     if let Some(tombstone) = tombstone {
         let record = Tombstone::read(tombstone);
         // Reports that were old when they were deleted stay old, like any other old evidence.

@@ -265,14 +265,14 @@ impl WriterThread {
             return Ok(());
         }
 
-        let mut thinned = BTreeSet::new();
+        let mut changed = BTreeSet::new();
         self.stage_events(space, |replica| {
             let mut events = Vec::new();
             for (id, found) in found {
                 let entries = replica.entries_with(&id, &found.sought())?;
                 for plan in found.plans(&id, &entries) {
                     events.extend(replica.write_plan(&id, plan, false)?);
-                    thinned.insert(id.clone());
+                    changed.insert(id.clone());
                 }
             }
             Ok(events)
@@ -282,7 +282,7 @@ impl WriterThread {
             && space_of(space) == *tombstones
         {
             let erased = &recorded.erased;
-            for update in erased.record_episode_deletions(thinned.iter(), random()?)? {
+            for update in erased.record_episode_deletions(changed.iter(), random()?)? {
                 match self.stage_events(tombstones, |replica| replica.write(&update, 0)) {
                     Err(error) if error.is_about_one_pattern() => {
                         tracing::warn!(%error, "a pattern may outlast its deleted episodes");

@@ -1,7 +1,7 @@
 //! An embedding does not outlast the episodes from which it was derived.
 
 use consilience::platform::environment::Limit;
-use consilience::{Observation, Store, Tenant};
+use consilience::{ErrorKind, Observation, Store, Tenant};
 
 use super::deleting::report;
 use super::{host, sync};
@@ -132,4 +132,63 @@ fn a_manual_embedding_outlasts_its_episodes_and_a_restored_one_does_not() {
     store.restore(&mut &backup[..], None).unwrap();
     tenant.forget(["r1"]).unwrap();
     assert_eq!(slopes(&store), [1.0]);
+}
+
+#[test]
+fn a_belief_that_returns_from_the_trash_still_loses_what_deleted_episodes_gave_it() {
+    for remove in [Tenant::remove, Tenant::remove_forever] {
+        for is_deleted_meanwhile in [false, true] {
+            let (store, tenant) = server();
+            report(&tenant, "ada", &["a1"], [1.0, 0.0]);
+            report(&tenant, "ben", &["b1"], [1.0, 0.2]);
+            let before = ids(&tenant);
+            for is_last in [false, true] {
+                remove(&tenant, &before[0]).unwrap();
+                if is_last && is_deleted_meanwhile {
+                    tenant.forget(["a1"]).unwrap();
+                }
+                tenant.restore(&before[0]).unwrap();
+            }
+            assert_eq!(slopes(&store), [0.0]);
+
+            tenant.forget(["a1"]).unwrap();
+            assert_eq!(report(&tenant, "ben", &["b1"], [1.0, 0.2]), 1);
+            assert_eq!((slopes(&store), ids(&tenant)), (vec![0.2], before));
+            assert_eq!(report(&tenant, "ben", &["b1"], [1.0, 0.2]), 0);
+            tenant.forget(["b1"]).unwrap();
+            assert_eq!(slopes(&store), [0.0; 0]);
+        }
+    }
+}
+
+#[test]
+fn a_belief_whose_episodes_were_all_deleted_does_not_return_from_the_trash() {
+    let (store, tenant) = server();
+    report(&tenant, "ada", &["a1"], [1.0, 0.0]);
+    let id = &ids(&tenant)[0];
+    tenant.remove(id).unwrap();
+    tenant.forget(["a1"]).unwrap();
+
+    assert_eq!(tenant.restore(id).unwrap_err().kind(), ErrorKind::NotFound);
+    assert_eq!(slopes(&store), [0.0; 0]);
+}
+
+#[test]
+fn what_a_user_has_added_to_a_belief_stays_manual_in_the_trash() {
+    let (store, tenant) = server();
+    let space = store.space("s").unwrap();
+    report(&tenant, "ada", &["a1"], [1.0, 0.0]);
+    report(&tenant, "ben", &["b1"], [1.0, 0.2]);
+    let id = &ids(&tenant)[0];
+    space
+        .observe(Observation::new(id).text("Checked."))
+        .unwrap();
+    tenant.remove(id).unwrap();
+    tenant.restore(id).unwrap();
+
+    tenant.forget(["a1"]).unwrap();
+    report(&tenant, "ben", &["b1"], [1.0, 0.2]);
+    assert_eq!(slopes(&store), [0.2]);
+    tenant.forget(["b1"]).unwrap();
+    assert_eq!(space.get(id).unwrap().unwrap().text.unwrap(), "Checked.");
 }

@@ -123,7 +123,11 @@ fn the_error_for_a_damaged_backup_quotes_no_other_tenant() {
     let backup = String::from_utf8(backup).unwrap();
 
     let new = new_host();
-    let mut inputs = vec![backup.replace("\"rival\"", "\"rival\\u0000\"")];
+    let damaged = backup.replace("\"patterns\":", "\"patterns\":\"rival\",\"count\":");
+    let cause = new.store().load(&mut damaged.as_bytes(), None).unwrap_err();
+    assert!(cause.to_string().contains("rival"), "{cause}");
+
+    let mut inputs = vec![damaged];
     let line_ends = backup.trim_end().match_indices('\n');
     inputs.extend(line_ends.map(|(end, _)| backup[..=end].to_string()));
     for input in inputs {

@@ -12,7 +12,7 @@ use crate::writer::Result;
 
 impl Retractor {
     /// Returns the patterns in which deletions have retracted such episodes since the last call.
-    pub fn take_thinned(&self, space: &SpaceName) -> Result<BTreeSet<PatternId>> {
+    pub fn take_overweight(&self, space: &SpaceName) -> Result<BTreeSet<PatternId>> {
         let number = self.writer.existing(space)?.number;
         let retractions = self.writer.reader().retractions.clone();
         if !retractions.has_any(number) {

@@ -4,8 +4,11 @@ mod conventions;
 mod filters;
 mod json;
 mod queries;
+mod requests;
 mod stored_values;
 mod streams;
+#[cfg(target_os = "linux")]
+mod threads;
 mod types;
 
 use std::fs;

@@ -305,6 +305,18 @@ const WRITERS: [&str; 11] = [
 ];
 
 #[test]
+fn no_code_panics_if_a_thread_cannot_start() {
+    for package in ["library", "memory", "cli", "python"] {
+        let violations = find_violations(package, |file, code| {
+            let panics = code.contains("thread::spawn") || code.contains("scope.spawn(");
+            let is_test = file.module.contains(&"tests".into());
+            (panics && !is_test).then(|| "use `thread::Builder`, and handle its error".into())
+        });
+        assert_eq!(violations, "");
+    }
+}
+
+#[test]
 fn facts_are_written_in_one_place() {
     let mut writers = BTreeSet::new();
     for file in all_files() {

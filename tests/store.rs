@@ -409,10 +409,19 @@ fn read_store_of(format: &str, dump_name: &str) {
         let lines = String::from_utf8(dump).unwrap();
         let lines = lines.lines().filter(|line| !line.starts_with("{\"actor\""));
         lines
-            .map(|line| line.split(",\"hash\":").next().unwrap().to_owned())
+            .map(|line| line.split(",\"hash\":").next().unwrap())
+            .map(without_derived_text)
             .collect()
     };
     assert_eq!(lines(dumps), lines(expected));
+}
+
+/// Removes the field `text` from the line of a pattern, because stored dumps do not have it.
+fn without_derived_text(line: &str) -> String {
+    match (line.find(",\"text\":"), line.find(",\"episodes\":")) {
+        (Some(start), Some(end)) if start < end => [&line[..start], &line[end..]].concat(),
+        _ => line.into(),
+    }
 }
 
 /// Reporting episodes one at a time gives an opinion the same weight as reporting them together.

@@ -90,7 +90,7 @@ pub enum Verb {
     },
     /// Show patterns by id
     Get {
-        /// Pattern ids or id prefixes
+        /// Pattern ids. In a terminal, a unique prefix also works
         #[arg(required = true, value_name = "PATTERN")]
         patterns: Vec<String>,
         #[command(flatten)]
@@ -213,6 +213,9 @@ pub enum Verb {
     /// The command lists which peers have finished, but cannot tell for machines that sync only
     /// through a remote. A locked-out machine counts as away until you `revoke` or `forget` it, and
     /// a configured peer counts even if it was never reached.
+    ///
+    /// The command exits with 1 if this node has no trace of an id in the space. Other nodes still
+    /// get the request. Repeating an erasure that has found its patterns succeeds.
     Erase(erase::Erase),
     /// Print changes as they happen
     Watch {
@@ -327,6 +330,9 @@ pub enum Verb {
     /// Use this for machines that are never online at the same time.
     Exchange(exchange::Exchange),
     /// List the running node's peers
+    ///
+    /// The last columns count what each peer has delivered since this node started: new events by
+    /// gossip and by pull, and whole patterns by Merkle repair.
     Peers,
     /// List or change the spaces that the running node replicates
     ///
@@ -532,7 +538,7 @@ observe     consilience observe metric-units chat-0451 --confidence 0.7
 cite        consilience cite metric-units chat-0460
             consilience cite metric-units chat-0461 chat-0462
 get         consilience get metric-units
-            consilience get metric --json  # a unique id prefix is enough
+            consilience get metric-units --json
 ls          consilience ls
             consilience ls deploys  # ids that contain this text
             consilience ls --filter '{"$observed": {"$gte": "2026-01-01T00:00:00Z"}}'

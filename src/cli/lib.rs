@@ -150,6 +150,14 @@ pub fn log_to_stderr() {
     let _ = subscriber.try_init();
 }
 
+fn remove(options: &changes::Remove, cli: &Cli) -> Result<()> {
+    match &options.name {
+        Some(name) => words::remove_about(name, options, cli),
+        None if options.erase => erase::erase(&options.into(), cli),
+        None => changes::remove(options, cli),
+    }
+}
+
 fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
     match verb {
         Verb::Observe(options) => changes::observe(options, cli),
@@ -183,10 +191,7 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
             episodes,
             confidence,
         } => changes::retract(&pattern, &episodes, confidence, cli),
-        Verb::Remove(options) => match &options.name {
-            Some(name) => words::remove_about(name, &options, cli),
-            None => changes::remove(&options, cli),
-        },
+        Verb::Remove(options) => remove(&options, cli),
         Verb::Correct {
             old,
             new: Some(new),

@@ -232,9 +232,8 @@ fn http_address(text: &str) -> Result<SocketAddr, String> {
 /// Parses a number from 0 to 1.
 pub fn ratio(text: &str) -> Result<f64, String> {
     let number: f64 = text.parse().map_err(|_| "not a number".to_owned())?;
-    if (0.0..=1.0).contains(&number) {
-        Ok(number)
-    } else {
-        Err("not between 0 and 1".into())
+    match consilience::Ratio::new(number) {
+        Ok(_) => Ok(number),
+        Err(_) => Err("not between 0 and 1".into()),
     }
 }

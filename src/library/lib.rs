@@ -137,7 +137,7 @@
 //! [`Change`] serializes as a [`PlainPattern`].
 //!
 //! If the process that holds a [shared](OpenOptions::shared) store dies during a call, the call is
-//! repeated. A removal can then apply twice, and also remove what was written in between.
+//! repeated. A removal still takes effect once, and spares what was written after it.
 //!
 //! # Back up and maintain
 //!
@@ -228,6 +228,8 @@ mod writer;
 pub mod writer;
 
 pub use beliefs::{BeliefSummaries, BeliefSummary, Beliefs, CurrentBelief, Overlaps};
+#[doc(hidden)]
+pub use consilience_crdt::model::Ratio;
 #[doc(inline)]
 pub use consilience_crdt::model::{
     Contribution, Digest, EpisodeId, Field, FieldValue, Label, Metadata, Pattern, PatternId,
@@ -237,6 +239,8 @@ pub use feed::{CachedFeed, Feed, FeedSnapshot, Report};
 #[cfg(feature = "net")]
 pub use host::{Host, Tenant};
 pub use json::PlainPattern;
+#[doc(hidden)]
+pub use json::{escape_controls, is_control, read_time, write_json_line};
 pub use keys::SharedKey;
 #[doc(hidden)]
 pub use keys::{Membership, check_released, hold};

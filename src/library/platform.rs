@@ -12,6 +12,7 @@ mod interfaces;
 mod retry;
 #[cfg(test)]
 mod tests;
+pub mod threads;
 mod types;
 #[cfg(unix)]
 mod unix;

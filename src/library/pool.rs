@@ -45,6 +45,7 @@ static POOL: Pool = Pool::new(THREADS_MAX);
 /// the disk stalls, the runtime and its own blocking pool thus stay free. A call that waits for
 /// something else holds a thread too, so wait for changes with a
 /// [`WatchStream`](crate::WatchStream). The call runs outside the runtime and its task-local state.
+/// Only if the pool has no thread and cannot start one does it run on the thread that polls.
 ///
 /// # Cancellation
 ///
@@ -56,8 +57,7 @@ static POOL: Pool = Pool::new(THREADS_MAX);
 ///
 /// # Panics
 ///
-/// If the call panics, so does the future, with the same payload. The future also panics if the
-/// pool has no thread and the operating system refuses to start one.
+/// If the call panics, so does the future, with the same payload.
 pub async fn unblock<T, F>(call: F) -> T
 where
     F: FnOnce() -> T + Send + 'static,
@@ -131,22 +131,24 @@ impl Pool {
         }
     }
 
-    /// Queues a job, and returns its number.
+    /// Queues a job, and returns its number. Runs the job at once if no thread can.
     fn submit(&'static self, job: Job) -> u64 {
         let mut state = self.state();
         if state.queue.len() >= state.idle_threads && state.threads < self.threads_max {
             let thread = thread::Builder::new().name("consilience-pool".into());
-            match thread.spawn(|| self.work()) {
-                Ok(_) => {
-                    state.threads += 1;
-                    state.idle_threads += 1;
-                }
-                Err(error) => assert!(state.threads > 0, "cannot start a thread: {error}"),
+            if thread.spawn(|| self.work()).is_ok() {
+                state.threads += 1;
+                state.idle_threads += 1;
             }
         }
 
         let number = state.next_number;
         state.next_number += 1;
+        if state.threads == 0 {
+            drop(state);
+            job();
+            return number;
+        }
         state.queue.insert(number, job);
         self.has_jobs.notify_one();
         number

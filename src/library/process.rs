@@ -13,6 +13,7 @@ mod local;
 mod lock_holder;
 mod network;
 mod remote;
+mod removal;
 mod request;
 mod response;
 mod status;
@@ -26,5 +27,6 @@ pub use self::network::{
     NetworkCall, NetworkRequest, PeerState, PeerStatus, PlacementChanges, PlacementCursor,
     PlacementState, ReplacedPeer, SpacePlacement, Synced, Traffic, no_network,
 };
+pub use self::removal::Removal;
 pub use self::request::{Effect, decode};
 pub use self::status::{Incarnations, QuickStatus, SpaceStatus, Status};

@@ -30,7 +30,6 @@ pub use self::over_fetch::over_fetch;
 pub use self::text::excerpt::excerpt;
 pub use self::text::keywords::Keywords;
 pub use self::text::word_index::{WordIndex, Words};
-pub use self::threads::{THREADS, in_parallel};
 use self::vectors::Documents;
 pub use self::vectors::SearchHit;
 use consilience_crdt::model::codec::digest;

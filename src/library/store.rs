@@ -47,7 +47,7 @@ pub use self::inspector::conflicts::Conflict;
 pub use self::inspector::groups::PatternGroup;
 pub use self::maintenance::Maintenance;
 pub use self::observation::Observation;
-pub(crate) use self::observation::{Warnings, is_far_out_of_range};
+pub(crate) use self::observation::warn_about_dropped;
 pub use self::options::OpenOptions;
 pub use self::patterns::Patterns;
 pub use self::query::{BeliefHit, Hit, QueryBuilder};

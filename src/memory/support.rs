@@ -3,6 +3,7 @@
 pub mod files;
 pub(crate) mod json;
 pub(crate) mod lead_in;
+pub mod relay;
 pub(crate) mod state_files;
 pub mod store;
 pub mod sync;

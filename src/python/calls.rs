@@ -66,7 +66,9 @@ fn wait_for<T: Send + 'static, E: Failure>(
     notes: Option<&InterruptNotes>,
 ) -> PyResult<T> {
     let (sender, answer) = mpsc::channel();
-    worker::run(Box::new(move || drop(sender.send(call()))));
+    if let Err(job) = worker::run(Box::new(move || drop(sender.send(call())))) {
+        Python::attach(|py| py.detach(job));
+    }
     let answer = Mutex::new(answer);
     Python::attach(|py| {
         loop {

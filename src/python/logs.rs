@@ -1,8 +1,9 @@
 //! Forwards the library's log messages to Python's `logging` module.
 
-use std::env;
 use std::fmt::{Debug, Write};
+use std::{env, thread};
 
+use consilience_memory::support::relay::relay;
 use pyo3::prelude::*;
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
@@ -41,10 +42,18 @@ impl<S: Subscriber> Layer<S> for ToPython {
             Level::WARN => 30,
             _ => 20,
         };
-        // Does nothing while the interpreter shuts down.
-        Python::try_attach(|py| {
-            let logger = py.import("logging")?.call_method1("getLogger", (name,))?;
-            logger.call_method1("log", (level, "%s", message)).map(drop)
-        });
+        let log = move || {
+            // Does nothing while the interpreter shuts down.
+            Python::try_attach(|py| {
+                let logger = py.import("logging")?.call_method1("getLogger", (name,))?;
+                logger.call_method1("log", (level, "%s", message)).map(drop)
+            });
+        };
+        // The library names its threads, which a blocked handler must not stop. Other threads work
+        // for a Python caller, and may hold the GIL.
+        match thread::current().name() {
+            Some(_) => relay(log),
+            None => log(),
+        }
     }
 }

@@ -69,13 +69,8 @@ impl Observation {
                  confidence, strength or metadata",
             ));
         }
-        for (name, number) in [("confidence", confidence), ("strength", strength)] {
-            // Tolerate rounding errors such as 1.0000001.
-            if let Some(number) = number.filter(|number| (number - 0.5).abs() > 0.501) {
-                return Err(invalid(format!(
-                    "{name} must be between 0 and 1, not {number}"
-                )));
-            }
+        for number in confidence.into_iter().chain(strength) {
+            consilience::Ratio::new(number).map_err(|error| invalid(error.to_string()))?;
         }
         let episodes = episodes
             .map(|episodes| ids::<String>(episodes, "episodes"))

@@ -6,10 +6,10 @@
 mod batch;
 mod dimensions;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, OnceLock};
 
-use consilience::{Cursor, Error, Filter, Hit, QueryBuilder};
+use consilience::{Cursor, Error, ErrorKind, Filter, Hit, QueryBuilder};
 use consilience_memory::Memory;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyKeyError;
@@ -20,7 +20,7 @@ use self::batch::Batch;
 pub use self::dimensions::DimensionCheck;
 use crate::calls::{detached, seconds, wait, write};
 use crate::changes::Watch;
-use crate::errors::{invalid, raise, report_erasure};
+use crate::errors::{invalid, not_found, raise, report_erasure};
 use crate::observation::Observation;
 use crate::pattern::{Belief, Id, PastChange, Pattern, ids, read_filter, read_metadata, texts};
 use crate::process::{PerProcess, lock};
@@ -34,26 +34,56 @@ pub struct Space {
     /// The name of the space.
     #[pyo3(get)]
     name: String,
-    handle: PerProcess<consilience::Space>,
+    /// Empty until the space exists. Reads do not create it, because spaces are limited.
+    handle: PerProcess<Arc<OnceLock<consilience::Space>>>,
 }
 
 impl Space {
-    pub fn new(store: Py<Store>, space: consilience::Space) -> Self {
-        Self {
+    pub fn new(store: Py<Store>, name: &str) -> PyResult<Self> {
+        let space = Self {
             store,
-            name: space.name().into(),
-            handle: PerProcess::new(space),
-        }
+            name: name.into(),
+            handle: PerProcess::new(Arc::default()),
+        };
+        space.existing()?;
+        Ok(space)
     }
 
-    fn get(&self) -> PyResult<consilience::Space> {
-        self.handle.get(|| {
+    /// Returns the handle, unless the space does not exist yet.
+    fn existing(&self) -> PyResult<Option<consilience::Space>> {
+        let cell = self.handle.get(|| Ok(Arc::default()))?;
+        if cell.get().is_none() {
             let store = self.store.get().get()?;
-            detached(|| store.space(&self.name))
-        })
+            let found = detached(|| match store.existing_space(&self.name) {
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    // The reads of a space that may have been lost must fail, which takes a handle.
+                    let may_be_lost = store.maintenance().may_lack_spaces()?;
+                    may_be_lost.then(|| store.space(&self.name)).transpose()
+                }
+                space => space.map(Some),
+            })?;
+            drop(found.map(|space| cell.set(space)));
+        }
+        Ok(cell.get().cloned())
     }
 
-    fn call<T: Send>(
+    /// Returns the handle, creating the space if necessary.
+    fn get(&self) -> PyResult<consilience::Space> {
+        if let Some(space) = self.existing()? {
+            return Ok(space);
+        }
+        let store = self.store.get().get()?;
+        detached(|| store.space(&self.name))
+    }
+
+    /// Returns the handle for an erasure, which has missed if the space does not exist.
+    fn to_erase(&self) -> PyResult<consilience::Space> {
+        let why = || format!("space {:?} has never held anything on this node", self.name);
+        self.existing()?.ok_or_else(|| not_found(why()))
+    }
+
+    /// Runs a fast call that may add something, and so creates the space.
+    fn add<T: Send>(
         &self,
         call: impl FnOnce(&consilience::Space) -> Result<T, Error> + Send,
     ) -> PyResult<T> {
@@ -61,11 +91,44 @@ impl Space {
         detached(move || call(&space))
     }
 
+    /// Runs a fast call that reads or removes. Without a space, returns the default value.
+    fn call<T: Default + Send>(
+        &self,
+        call: impl FnOnce(&consilience::Space) -> Result<T, Error> + Send,
+    ) -> PyResult<T> {
+        match self.existing()? {
+            Some(space) => detached(move || call(&space)),
+            None => Ok(T::default()),
+        }
+    }
+
     fn check_dimensions(&self, dimensions: impl Into<BTreeSet<usize>>) -> PyResult<()> {
-        self.store
-            .get()
-            .dimensions
-            .check(&self.get()?, dimensions.into())
+        let check = &self.store.get().dimensions;
+        check.check(&self.get()?, dimensions.into())
+    }
+
+    /// Runs a search, which warns if it skips some embeddings for their length.
+    fn ranked(
+        &self,
+        words: String,
+        vector: Vec<f32>,
+        mut filters: Vec<Filter>,
+        count: usize,
+    ) -> PyResult<Vec<(Pattern, f32)>> {
+        if words.trim().is_empty() && vector.is_empty() {
+            // With a filter, the query would list the matching patterns.
+            filters.clear();
+        }
+        let dimensions = vector.len();
+        let hits = self.wait(move |space| {
+            let query = filtered_query(space, filters);
+            query.text(words).vector(&vector).limit(count).run()
+        })?;
+        if !hits.is_empty() {
+            self.check_dimensions([dimensions])?;
+        }
+        let scored = |hit: Hit| (hit.pattern.into(), hit.score);
+        Ok(hits.into_iter().map(scored).collect())
     }
 
     fn write_batch(&self, batch: Batch) -> PyResult<usize> {
@@ -75,12 +138,25 @@ impl Space {
     }
 
     /// Like [`Space::call`], for slow calls that Ctrl-C should interrupt. See [`wait`].
-    fn wait<T: Send + 'static>(
+    fn wait<T: Default + Send + 'static>(
         &self,
         call: impl FnOnce(&consilience::Space) -> Result<T, Error> + Send + 'static,
     ) -> PyResult<T> {
-        let space = self.get()?;
-        wait(move || call(&space))
+        match self.existing()? {
+            Some(space) => wait(move || call(&space)),
+            None => Ok(T::default()),
+        }
+    }
+
+    /// Like [`Space::call`], for a removal that may be slow. See [`write`].
+    fn remove_many(
+        &self,
+        remove: impl FnOnce(&consilience::Space) -> Result<usize, Error> + Send + 'static,
+    ) -> PyResult<usize> {
+        match self.existing()? {
+            Some(space) => write(move || remove(&space)),
+            None => Ok(0),
+        }
     }
 }
 
@@ -95,7 +171,7 @@ impl Space {
         let object = py.get_type::<Observation>().call((pattern.0,), fields)?;
         let row = object.cast::<Observation>()?.get();
         self.check_dimensions([row.dimensions])?;
-        self.call(|space| space.observe(row.observation.clone()))
+        self.add(|space| space.observe(row.observation.clone()))
     }
 
     /// Records several observations atomically: a crash leaves all of them or none, and an error
@@ -123,7 +199,7 @@ impl Space {
     /// Returns a feed for an engine that reports all its patterns after each run. Only changes are
     /// stored, and manually removed patterns are not restored.
     fn feed(slf: &Bound<Self>, engine: String) -> PyResult<Feed> {
-        let feed = slf.get().call(|space| space.feed(&engine))?;
+        let feed = slf.get().add(|space| space.feed(&engine))?;
         Ok(Feed {
             handle: PerProcess::new(feed),
             space: slf.clone().unbind(),
@@ -135,7 +211,7 @@ impl Space {
     /// another node, even if the pattern already cites them.
     fn cite(&self, pattern: Id, episodes: &Bound<PyAny>) -> PyResult<()> {
         let episodes = ids::<String>(episodes, "episodes")?;
-        self.call(|space| space.cite(pattern, episodes))
+        self.add(|space| space.cite(pattern, episodes))
     }
 
     /// Removes episodes from a pattern. Returns whether any were removed.
@@ -152,8 +228,7 @@ impl Space {
     /// Removes several patterns at once. Returns how many existed.
     fn remove_all(&self, patterns: &Bound<PyAny>) -> PyResult<usize> {
         let patterns = ids::<Id>(patterns, "patterns")?;
-        let space = self.get()?;
-        write(move || space.remove_all(patterns))
+        self.remove_many(|space| space.remove_all(patterns))
     }
 
     /// Removes patterns and erases them from the disks of all nodes, for example because they
@@ -162,15 +237,22 @@ impl Space {
     /// Waits up to `timeout` seconds for connected nodes, and returns whether all nodes have
     /// finished. The others erase the patterns when they reconnect. Also returns `False` if a
     /// concurrent write has restored one of the patterns.
+    ///
+    /// Ends with `NotFoundError` if this node has no trace of an id in this space, although the
+    /// other nodes get the request. Repeating an erasure that has found its patterns succeeds.
     #[pyo3(signature = (patterns, timeout=60.0))]
     fn erase(&self, patterns: &Bound<PyAny>, timeout: f64) -> PyResult<bool> {
         let patterns = ids::<Id>(patterns, "patterns")?;
-        let patterns = patterns.into_iter().map(|id| id.0).collect();
         let timeout = seconds(timeout)?;
         let store = self.store.get().get()?;
-        let space = self.get()?;
-        let erased = wait(move || Memory::new(space).erase_patterns(patterns, &store, timeout))?;
-        report_erasure(&erased)
+        let space = self.to_erase()?;
+        let (erased, miss) = wait(move || {
+            let (ids, miss) = space.inspect().find_to_erase(patterns)?;
+            let erased = Memory::new(space).erase_patterns(texts(ids), &store, timeout)?;
+            Ok::<_, consilience_memory::Error>((erased, miss))
+        })?;
+        let is_complete = report_erasure(&erased)?;
+        miss.map_or(Ok(is_complete), |miss| Err(raise(miss)))
     }
 
     /// Erases everything that the space has held from the disks of all nodes, for example to delete
@@ -187,7 +269,7 @@ impl Space {
     fn erase_all(&self, timeout: f64) -> PyResult<bool> {
         let timeout = seconds(timeout)?;
         let store = self.store.get().get()?;
-        let space = self.get()?;
+        let space = self.to_erase()?;
         let erased = wait(move || Memory::new(space).erase_all(&store, timeout))?;
         report_erasure(&erased)
     }
@@ -199,8 +281,7 @@ impl Space {
     /// than about 65,400).
     fn forget(&self, patterns: &Bound<PyAny>, by: String) -> PyResult<usize> {
         let patterns = ids::<Id>(patterns, "patterns")?;
-        let space = self.get()?;
-        write(move || space.trash().put(patterns, &by))
+        self.remove_many(move |space| space.trash().put(patterns, &by))
     }
 
     /// Returns the patterns that `forget` removed on any node in the last 90 days, newest first.
@@ -242,7 +323,8 @@ impl Space {
 
     /// Iterates over all patterns.
     fn __iter__(&self) -> PyResult<Patterns> {
-        let handle = PerProcess::new(Arc::new(Mutex::new(self.get()?.iter())));
+        let patterns = self.existing()?.map(|space| space.iter());
+        let handle = PerProcess::new(Arc::new(Mutex::new(patterns)));
         Ok(Patterns {
             handle,
             page: Mutex::default(),
@@ -274,8 +356,8 @@ impl Space {
     /// Returns the patterns that match `metadata` and `filter`, ordered by id. At least one of the
     /// two is required.
     ///
-    /// `metadata` lists fields that a pattern's metadata must have, with equal values. It has no
-    /// operators. `filter` is a `dict` of conditions, all of which must hold:
+    /// `metadata` lists fields that a pattern's metadata must have, with equal values. An operator
+    /// in it is an error. `filter` is a `dict` of conditions, all of which must hold:
     ///
     /// - `"user": "ada"`: the field equals a string, number, boolean or `None`.
     /// - `"tags": {"$in": ["a", "b"]}`: the field equals one of the values.
@@ -283,6 +365,7 @@ impl Space {
     ///   `$gt` and `$lte` work too.
     /// - `"$observed": {"$gte": time}`: `Pattern.last_observed`, which is in whole milliseconds, is
     ///   within a range. A bound is a `datetime` or a string such as "2026-01-01T00:00:00Z".
+    /// - `"$confidence": {"$gte": 0.8}`: the mean confidence is within a range.
     /// - `"user": {"$ne": "ada"}`, `"tags": {"$nin": ["a"]}`, `"$not": filter`: negations, which
     ///   also match if the field is missing. `"user": {"$exists": True}` tests for the field.
     /// - `"$.author.name": "ada"`: a nested field. Any other key is taken literally, but a
@@ -310,6 +393,7 @@ impl Space {
     /// Vector search. Returns the patterns most similar to `vector`, best first, each with its
     /// cosine similarity. `metadata` and `filter` select patterns as in `matching`, before `count`
     /// applies. The search is exact, and skips embeddings with a different number of dimensions.
+    /// Raises `InvalidError` if those are all that the space has.
     #[pyo3(signature = (vector, count=10, *, metadata=None, filter=None))]
     fn similar(
         &self,
@@ -320,33 +404,18 @@ impl Space {
     ) -> PyResult<Vec<(Pattern, f32)>> {
         let vector = vector::read(vector)?;
         let filters = read_filters(metadata, filter)?;
-        let dimensions = vector.len();
-        let (hits, lengths) = self.wait(move |space| {
-            let hits = ranked(space, "", &vector, filters, count)?;
-            let lengths = if hits.is_empty() {
-                space.inspect().dimensions()?
-            } else {
-                BTreeMap::new()
-            };
-            Ok((hits, lengths))
-        })?;
-        if !lengths.is_empty() && !lengths.contains_key(&dimensions) {
-            let lengths = texts(lengths.keys()).join(" or ");
-            return Err(invalid(format!(
-                "this vector has {dimensions} dimensions, \
-                 but the embeddings in this space have {lengths}"
-            )));
+        if vector.is_empty() {
+            return Err(invalid("this vector has 0 dimensions"));
         }
-        self.check_dimensions([dimensions])?;
-        Ok(scored(hits))
+        self.ranked(String::new(), vector, filters, count)
     }
 
     /// Full-text search. Returns the most relevant patterns, each with its score. If `vector` is an
     /// embedding of the query, patterns with similar embeddings are found too. `metadata` and
     /// `filter` select patterns as in `matching`, before `count` applies.
     ///
-    /// A blank query without a vector finds nothing, even with a filter. If no embedding has the
-    /// dimensions of `vector`, only the full-text matches are returned.
+    /// A blank query without a vector finds nothing, even with a filter. Raises `InvalidError` if
+    /// the space has embeddings, but none with the dimensions of `vector`.
     #[pyo3(signature = (words, count=10, *, vector=None, metadata=None, filter=None))]
     fn search(
         &self,
@@ -358,9 +427,7 @@ impl Space {
     ) -> PyResult<Vec<(Pattern, f32)>> {
         let vector = vector.map(vector::read).transpose()?.unwrap_or_default();
         let filters = read_filters(metadata, filter)?;
-        self.check_dimensions([vector.len()])?;
-        let hits = self.wait(move |space| ranked(space, &words, &vector, filters, count))?;
-        Ok(scored(hits))
+        self.ranked(words, vector, filters, count)
     }
 
     /// The ids of the patterns that cite an episode.
@@ -382,9 +449,10 @@ impl Space {
     /// A belief keeps its id when evidence is added, and is identical on all nodes that have the
     /// same patterns and threshold. The first call reads every pattern.
     fn current_beliefs(&self, py: Python) -> PyResult<Vec<Belief>> {
-        let beliefs = self.wait(consilience::Space::current_beliefs)?;
+        let beliefs = self.wait(|space| space.current_beliefs().map(Some))?;
         beliefs
             .iter()
+            .flat_map(|beliefs| beliefs.iter())
             .map(|belief| Belief::new(py, belief))
             .collect()
     }
@@ -392,7 +460,14 @@ impl Space {
     /// The minimum cosine similarity at which two patterns of this space have the same meaning. It
     /// is 0.85 unless a node has set it.
     fn belief_threshold(&self) -> PyResult<f64> {
-        self.wait(|space| space.inspect().belief_threshold())
+        let existing = self.existing()?;
+        wait(move || {
+            let empty = || consilience::Store::in_memory()?.space("empty");
+            existing
+                .map_or_else(empty, Ok)?
+                .inspect()
+                .belief_threshold()
+        })
     }
 
     /// Sets the threshold for beliefs, feeds and tombstones on all nodes. Of concurrent values, the
@@ -402,13 +477,15 @@ impl Space {
     /// From then on, each removal leaves a tombstone with the pattern's id, episodes and embedding,
     /// which only `erase` deletes.
     fn set_belief_threshold(&self, cosine: f64) -> PyResult<()> {
-        self.wait(move |space| space.inspect().set_belief_threshold(cosine))
+        let space = self.get()?;
+        wait(move || space.inspect().set_belief_threshold(cosine))
     }
 
     /// Returns a blocking iterator over local and remote changes.
     ///
     /// Without a cursor, it starts with `Change.Reset()` followed by all patterns. It ends when the
-    /// store is closed, or after `timeout` seconds without a change.
+    /// store is closed, or after `timeout` seconds without a change. Like `cursor`, it creates the
+    /// space.
     #[pyo3(signature = (cursor=None, *, timeout=None))]
     fn watch(&self, cursor: Option<&str>, timeout: Option<f64>) -> PyResult<Watch> {
         let cursor = cursor
@@ -425,7 +502,7 @@ impl Space {
     /// Returns a cursor for the current position. A watch that starts from it sees only later
     /// changes.
     fn cursor(&self) -> PyResult<String> {
-        Ok(self.call(consilience::Space::cursor)?.to_string())
+        Ok(self.add(consilience::Space::cursor)?.to_string())
     }
 
     fn __repr__(&self) -> String {
@@ -452,7 +529,12 @@ fn read_filters(
     if let Some(metadata) = metadata {
         filters.push(Filter::fields(&read_metadata(metadata)?));
         let module = metadata.py().import("consilience._filter")?;
-        module.call_method1("warn_about_operators", (metadata,))?;
+        let operator = module.call_method1("find_operator", (metadata,))?;
+        if let Some(operator) = operator.extract::<Option<String>>()? {
+            return Err(invalid(format!(
+                "`metadata` has no operators: to use {operator}, pass it as `filter=`"
+            )));
+        }
     }
     if let Some(filter) = filter {
         filters.push(read_filter(filter)?);
@@ -466,35 +548,13 @@ fn filtered_query(space: &consilience::Space, filters: Vec<Filter>) -> QueryBuil
         .fold(space.query(), QueryBuilder::filter)
 }
 
-/// Returns the best `count` matches for `words` and `vector`. If both are empty, nothing matches.
-fn ranked(
-    space: &consilience::Space,
-    words: &str,
-    vector: &[f32],
-    mut filters: Vec<Filter>,
-    count: usize,
-) -> Result<Vec<Hit>, Error> {
-    if words.trim().is_empty() && vector.is_empty() {
-        // With a filter, the query would list the matching patterns.
-        filters.clear();
-    }
-    let query = filtered_query(space, filters);
-    query.text(words).vector(vector).limit(count).run()
-}
-
-fn scored(hits: Vec<Hit>) -> Vec<(Pattern, f32)> {
-    hits.into_iter()
-        .map(|hit| (hit.pattern.into(), hit.score))
-        .collect()
-}
-
 /// The number of patterns that an iterator fetches from the library per call.
 const PAGE: usize = 256;
 
 /// An iterator over the patterns of a space.
 #[pyclass(frozen)]
 pub struct Patterns {
-    handle: PerProcess<Arc<Mutex<consilience::Patterns>>>,
+    handle: PerProcess<Arc<Mutex<Option<consilience::Patterns>>>>,
     page: Mutex<std::vec::IntoIter<consilience::Pattern>>,
 }
 
@@ -514,7 +574,8 @@ impl Patterns {
         let patterns = self.handle.get_without_reopening()?;
         let page: Vec<_> = detached(|| {
             lock(&patterns)
-                .by_ref()
+                .iter_mut()
+                .flatten()
                 .take(PAGE)
                 .collect::<Result<_, _>>()
         })?;
@@ -543,7 +604,7 @@ impl Feed {
             dimensions,
         } = Batch::from_rows(observations)?;
         self.space.get().check_dimensions(dimensions)?;
-        let open = || self.space.get().call(|space| space.feed(&self.engine));
+        let open = || self.space.get().add(|space| space.feed(&self.engine));
         let feed = self.handle.get(open)?;
         let report = write(move || feed.report(observations))?;
         let refused = report

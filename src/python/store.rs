@@ -194,10 +194,9 @@ impl Store {
 
 #[pymethods]
 impl Store {
-    /// Returns the space with this name, creating it if necessary.
+    /// Returns the space with this name. Its first write creates it, and until then it is empty.
     fn __getitem__(slf: &Bound<Self>, name: &str) -> PyResult<Space> {
-        let space = slf.get().call(|store| store.space(name))?;
-        Ok(Space::new(slf.clone().unbind(), space))
+        Space::new(slf.clone().unbind(), name)
     }
 
     fn __contains__(&self, name: &str) -> PyResult<bool> {

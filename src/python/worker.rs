@@ -4,7 +4,7 @@
 //! part of a fast search. A call never waits for an earlier one that is still running.
 
 use std::cell::Cell;
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::{SendError, SyncSender, TrySendError, sync_channel};
 use std::time::Duration;
 use std::{mem, process, thread};
 
@@ -24,31 +24,35 @@ thread_local! {
     static WORKER: Cell<Option<Worker>> = const { Cell::new(None) };
 }
 
-/// Starts `job` on an idle or a new thread, and returns immediately.
-pub fn run(job: Job) {
+/// Starts `job` on an idle or a new thread. Returns the job if no thread can start.
+pub fn run(job: Job) -> Result<(), Job> {
     let worker = match WORKER.take() {
         Some(worker) => match worker.try_run(job) {
             Ok(()) => worker,
-            Err(job) => Worker::start(job),
+            Err(job) => Worker::start(job)?,
         },
-        None => Worker::start(job),
+        None => Worker::start(job)?,
     };
     WORKER.set(Some(worker));
+    Ok(())
 }
 
 impl Worker {
-    fn start(first: Job) -> Self {
+    fn start(first: Job) -> Result<Self, Job> {
+        let (start, started) = sync_channel::<Job>(1);
         let (jobs, queue) = sync_channel::<Job>(0);
-        thread::spawn(move || {
-            first();
+        // Without a thread, `started` is dropped, and sending returns the job.
+        drop(thread::Builder::new().spawn(move || {
+            started.into_iter().for_each(|job| job());
             while let Ok(job) = queue.recv_timeout(IDLE_TIMEOUT) {
                 job();
             }
-        });
-        Self {
+        }));
+        start.send(first).map_err(|SendError(job)| job)?;
+        Ok(Self {
             process: process::id(),
             jobs: Some(jobs),
-        }
+        })
     }
 
     /// Hands `job` to the thread, or returns it if the thread is busy or gone.

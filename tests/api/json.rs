@@ -6,8 +6,6 @@ use consilience::{Change, Observation, Pattern, Store};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::support::log;
-
 fn time(seconds: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
 }
@@ -70,7 +68,7 @@ fn a_plain_observation_with_a_wrong_field_is_refused() {
         ("metadata", json!("{}"), "field `metadata`: invalid type"),
         ("episodes", json!([1.5]), "a string or an integer"),
         ("confidence", json!("high"), "expected f64"),
-        ("last_consolidated", json!("today"), "is not a time"),
+        ("last_consolidated", json!("today"), "not a date"),
         ("last_consolidated", json!(true), "a timestamp or a number"),
     ] {
         let mut json = json!({ "pattern": "p" });
@@ -186,28 +184,5 @@ fn hits_and_changes_serialize_no_internal_field() {
     assert_eq!(
         serde_json::from_value::<Pattern>(json!(pattern)).unwrap(),
         pattern
-    );
-}
-
-#[test]
-fn a_confidence_far_out_of_range_is_clamped_with_one_warning() {
-    let space = Store::in_memory().unwrap().space("s").unwrap();
-    let feed = space.feed("engine").unwrap();
-    let batch = |prefix, confidence| {
-        [1, 2].map(|number| Observation::new(format!("{prefix}{number}")).confidence(confidence))
-    };
-
-    for (confidence, warnings) in [(1.000_000_1, 0), (80.0, 1)] {
-        let observed = log(|| _ = space.observe_all(batch("a", confidence)).unwrap());
-        let reported = log(|| _ = feed.report(batch("b", confidence)).unwrap());
-        for log in [observed, reported] {
-            let warning = "confidence 80 is not between 0 and 1, and was clamped";
-            assert_eq!(log.matches("WARN").count(), warnings, "{log}");
-            assert_eq!(log.matches(warning).count(), warnings, "{log}");
-        }
-    }
-    assert_eq!(
-        json!(space.get("a1").unwrap().unwrap().confidence)["max"],
-        1.0
     );
 }

@@ -137,7 +137,7 @@ fn patterns_are_written_and_shown() {
     let found = prints(
         store,
         0,
-        &["get", "rain", "te"],
+        &["get", "rain", "tea"],
         &json!([rain, { "pattern": "tea" }]),
     );
     assert_contains(&found[0], &complete);

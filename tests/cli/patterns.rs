@@ -11,6 +11,7 @@ mod inspection;
 mod lists;
 mod merges;
 mod overwrite;
+mod streams;
 mod tables;
 #[cfg(target_os = "linux")]
 mod terminal;

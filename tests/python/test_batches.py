@@ -68,12 +68,11 @@ def test_numpy_scalars_work_in_metadata_and_filters(space):
     assert len(space.matching({"b": np.True_}, filter={"n": {"$gt": np.int8(2)}})) == 1
 
 
-def test_an_operator_in_metadata_warns(space):
+def test_an_operator_in_metadata_is_refused(space):
     space.observe("a", metadata={"n": 3, "$ref": "x"})
     assert len(space.matching({"$ref": "x"})) == 1
-    with pytest.warns(UserWarning, match="filter=") as caught:
-        assert space.matching({"n": {"$gt": 2}}) == []
-    assert caught[0].filename == __file__
+    with pytest.raises(consilience.InvalidError, match="filter="):
+        space.matching({"n": {"$gt": 2}})
 
 
 @pytest.mark.parametrize("is_reopened", [False, True])
@@ -83,7 +82,6 @@ def test_an_operator_in_metadata_warns(space):
         lambda space: space.observe("b", embedding=[1, 2, 3]),
         lambda space: space.observe_all([{"id": "b", "embedding": [1, 2, 3]}]),
         lambda space: space.observe_columns(["b"], embeddings=[[1, 2, 3]]),
-        lambda space: space.search("tea", vector=[1, 2, 3]),
     ],
 )
 def test_other_dimensions_warn_once_for_each_space(tmp_path, use, is_reopened):

@@ -77,11 +77,18 @@ def test_an_empty_query_finds_nothing(space: Space, selection: dict[str, Any]) -
         space.similar([], **selection)
 
 
+def test_a_hybrid_search_refuses_a_vector_of_another_length(space: Space) -> None:
+    with pytest.raises(InvalidError, match="3 dimensions"):
+        space.search("rain", vector=[1, 2, 3])
+
+
 def test_metadata_has_no_operators(space: Space) -> None:
     literal = {"year": {"$gte": 2020}}
-    assert ids(space.matching(literal)) == "d"
-    assert hit_ids(space.search("rain", metadata=literal)) == "d"
-    assert hit_ids(space.similar([1, 0], metadata=literal)) == "d"
+    with pytest.raises(InvalidError, match="filter="):
+        space.search("rain", metadata=literal)
+    with pytest.raises(InvalidError, match="filter="):
+        space.similar([1, 0], metadata=literal)
+    assert ids(space.matching(filter={"$fields": literal})) == "d"
     assert ids(space.matching(metadata={"$price": 3})) == "c"
 
 

@@ -424,3 +424,33 @@ def test_erase_all_includes_what_was_removed_earlier(tmp_path):
             store["adda"].erase_all()
         assert ada.erase_all()
     assert not is_on_disk()
+
+
+def test_reading_or_removing_creates_no_space() -> None:
+    with consilience.in_memory() as store:
+        space = store["typo"]
+        assert (len(space), list(space), space.get("a"), "a" in space) == (0, [], None, False)
+        assert space.search("a") == space.similar([1.0]) == space.current_beliefs() == []
+        assert space.ids() == space.forgotten() == space.history("a") == space.citing("a") == []
+        assert (space.remove("a"), space.forget(["a"], "ada")) == (False, 0)
+        assert space.belief_threshold() == 0.85
+        with pytest.raises(consilience.NotFoundError):
+            space.erase(["a"])
+        assert store.spaces() == []
+
+        store["typo"].cite("a", ["1"])
+        assert space.ids() == ["a"]
+
+
+def test_an_erasure_that_misses_raises_and_a_repeated_one_does_not(space: Space) -> None:
+    space.cite("api-key", ["1"])
+    with pytest.raises(consilience.NotFoundError, match="api_key"):
+        space.erase(["api_key"])
+    assert space.erase(["api-key"])
+    assert space.erase(["api-key"])
+
+
+def test_a_filter_selects_by_confidence(space: Space) -> None:
+    space.observe("a", confidence=0.2)
+    space.observe("b", confidence=0.9)
+    assert [each.id for each in space.matching(filter={"$confidence": {"$gt": 0.5}})] == ["b"]

@@ -8,6 +8,9 @@ use serde_json::{Value, json};
 
 use crate::support::{cosine, seeds};
 
+/// Two of these have the same key in the index.
+const CONFIDENCES: [f64; 5] = [0.0, 0.3, 0.5, 0.501, 1.0];
+
 /// Includes values that differ, but have the same key in the index.
 fn scalar(random: &mut Random) -> Value {
     match random.below(5) {
@@ -38,7 +41,7 @@ fn object(random: &mut Random, depth: usize) -> Value {
 fn filter(random: &mut Random, depth: usize) -> Value {
     let field = random.pick(&["a", "b", "a.b", "$.a", "$.a.b", "$.b.a.a"]);
     let comparison = random.pick(&["$gt", "$gte", "$lt", "$lte"]);
-    match random.below(9) {
+    match random.below(10) {
         0 if depth > 0 => json!({ "$not": filter(random, depth - 1) }),
         1 | 2 if depth > 0 => {
             let filters = [filter(random, depth - 1), filter(random, depth - 1)];
@@ -52,6 +55,7 @@ fn filter(random: &mut Random, depth: usize) -> Value {
             let time = format!("{year}-01-01T00:00:00.{:04}Z", 5 * random.below(12));
             json!({ "$observed": { comparison: time } })
         }
+        7 => json!({ "$confidence": { comparison: random.pick(&CONFIDENCES) } }),
         _ => json!({ field: { comparison: scalar(random) } }),
     }
 }
@@ -63,7 +67,7 @@ fn write(space: &Space, random: &mut Random, count: usize) {
             .text(random.pick(&["tea", "green tea", "coffee"]))
             .vector(&[1.0, random.pick(&[-1.0, 0.0, 0.5])])
             .metadata(object(random, 3))
-            .confidence(0.5)
+            .confidence(random.pick(&CONFIDENCES))
             .at(UNIX_EPOCH + Duration::from_millis(random.between(1, 5)))
     });
     space.observe_all(observations).unwrap();

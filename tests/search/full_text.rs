@@ -199,8 +199,6 @@ fn hybrid_search_combines_text_and_vector_scores() {
     assert_eq!(best("tea", &[1.0, 0.0]), ["tea", "a hot drink"]);
     assert_eq!(best("tea", &[0.0, 1.0]), ["green tea", "tea"]);
     assert_eq!(best("beverage", &[1.0, 0.4]), ["a hot drink", "tea"]);
-    // If no embedding has the query's dimensions, only the text is used.
-    assert_eq!(best("tea", &[1.0]).len(), 2);
 }
 
 #[test]

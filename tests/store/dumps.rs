@@ -164,7 +164,7 @@ fn edited_fields_of_a_dump_are_reported() {
     );
     assert_eq!(load(&edited), ["rain-2"]);
     for (field, to) in [
-        ("\"label\":\"walks after rain\",\"ep", "\"label\":null,\"ep"),
+        ("\"label\":\"walks after rain\",\"te", "\"label\":null,\"te"),
         ("\"mean\":0.75", "\"mean\":0.5"),
     ] {
         assert_eq!(load(&text.replacen(field, to, 1)).len(), 1, "{field}");

@@ -272,7 +272,7 @@ impl Node {
             .spawn()?;
         // In a terminal, a node would also report its peers. Only its errors pass through a pipe.
         let mut errors = process.stderr.take().expect("stderr is piped");
-        let relay = thread::spawn(move || io::copy(&mut errors, &mut Log));
+        let relay = thread::Builder::new().spawn(move || io::copy(&mut errors, &mut Log))?;
 
         let mut line = String::new();
         BufReader::new(process.stdout.take().expect("stdout is piped")).read_line(&mut line)?;

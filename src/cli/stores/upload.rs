@@ -12,7 +12,6 @@ use consilience_memory::{Content, refused_secret};
 use serde_json::{Deserializer, Value};
 
 use crate::failure::{Code, Failure, Result, require};
-use crate::ui::input::BYTE_ORDER_MARK;
 
 /// The most bytes of observations that one `load` accepts for a shared memory. They are held in
 /// memory between the check and the load.
@@ -67,7 +66,6 @@ pub fn read_observations(space: &Space, input: impl Read, earlier_bytes: u64) ->
 
 /// Checks a sequence of JSON objects, or of arrays of them.
 fn check_records(space: &Space, content: &[u8]) -> Result<()> {
-    let content = content.strip_prefix(BYTE_ORDER_MARK).unwrap_or(content);
     let mut number = 0;
     for value in Deserializer::from_slice(content).into_iter::<Value>() {
         let invalid = |error| Failure::new(Code::Invalid, format!("invalid JSON: {error}"));

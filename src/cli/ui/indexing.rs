@@ -20,7 +20,8 @@ pub fn with_progress<T>(space: &Space, query: impl FnOnce() -> T) -> T {
 
     thread::scope(|scope| {
         let (_running, finished) = channel();
-        scope.spawn(move || show_progress(space, &finished));
+        let show = move || show_progress(space, &finished);
+        drop(thread::Builder::new().spawn_scoped(scope, show));
         query()
     })
 }

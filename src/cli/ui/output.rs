@@ -5,13 +5,13 @@
 //! breaks and tabs, before it measures its cells.
 
 use std::borrow::Cow;
-use std::fmt::{Display, Write as _};
+use std::fmt::Display;
 use std::io::{self, BufWriter, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
-use consilience::{Pattern, excerpt};
+use consilience::{Pattern, escape_controls, excerpt, is_control};
 use consilience_memory::Kind;
 use consilience_memory::support::sync::lock;
 use consilience_memory::support::text::{PREVIEW_CHARS, preview, shorten};
@@ -42,7 +42,7 @@ static IS_CLOSED: AtomicBool = AtomicBool::new(false);
 /// The start of a character whose other bytes are in the next write to [`Stdout`].
 static INCOMPLETE: Mutex<Vec<u8>> = Mutex::new(Vec::new());
 
-/// Line-buffered standard output for UTF-8 text. It applies [`json_escaped`], and records whether
+/// Line-buffered standard output for UTF-8 text. It applies [`escape_controls`], and records whether
 /// the pipe was closed.
 pub struct Stdout;
 
@@ -67,7 +67,7 @@ impl Stdout {
 impl Write for Stdout {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut incomplete = lock(&INCOMPLETE);
-        Self::write_verbatim(&json_escaped(&decode(&mut incomplete, bytes)))?;
+        Self::write_verbatim(&escape_controls(&decode(&mut incomplete, bytes)))?;
         Ok(bytes.len())
     }
 
@@ -315,7 +315,7 @@ fn text(value: &Value) -> String {
         Value::String(text) => printable(text),
         number if number.is_f64() => format!("{:.3}", number.as_f64().unwrap_or_default()),
         Value::Array(values) => values.iter().map(text).join(", "),
-        other => json_escaped(&other.to_string()).into_owned(),
+        other => escape_controls(&other.to_string()).into_owned(),
     }
 }
 
@@ -329,36 +329,13 @@ pub fn printable(text: &str) -> String {
 fn escaped(text: &str, allowed: &str) -> String {
     let mut escaped = String::new();
     for letter in text.chars() {
-        if controls_terminal(letter) && !allowed.contains(letter) {
+        if is_control(letter) && !allowed.contains(letter) {
             escaped.extend(letter.escape_debug());
         } else {
             escaped.push(letter);
         }
     }
     escaped
-}
-
-/// Escapes control and bidirectional formatting characters as in a JSON string, except for newlines
-/// and tabs. JSON has them only inside strings, so it decodes to the same values.
-pub fn json_escaped(text: &str) -> Cow<'_, str> {
-    let needs_escape = |letter: char| controls_terminal(letter) && !matches!(letter, '\n' | '\t');
-    if !text.contains(needs_escape) {
-        return text.into();
-    }
-
-    let mut escaped = String::new();
-    for letter in text.chars() {
-        if needs_escape(letter) {
-            let _ = write!(escaped, "\\u{:04x}", u32::from(letter));
-        } else {
-            escaped.push(letter);
-        }
-    }
-    escaped.into()
-}
-
-fn controls_terminal(letter: char) -> bool {
-    letter.is_control() || matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Shows a progress indicator on a terminal: a percentage if `size` (in bytes) is known, and the
@@ -387,13 +364,15 @@ pub fn percent_progress(what: &str) -> ProgressBar {
 fn start_progress(bar: ProgressBar, template: &str, what: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).expect("the template is valid");
     let bar = bar.with_style(style).with_message(printable(what));
-    bar.enable_steady_tick(Duration::from_secs(1));
+    if !bar.is_hidden() {
+        bar.enable_steady_tick(Duration::from_secs(1));
+    }
     bar
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{decode, json_escaped};
+    use super::{decode, escape_controls};
 
     #[test]
     fn a_character_that_is_split_between_writes_is_escaped() {
@@ -402,7 +381,7 @@ mod tests {
             let mut incomplete = Vec::new();
             let mut printed = String::new();
             for part in text.as_bytes().chunks(size) {
-                printed += &json_escaped(&decode(&mut incomplete, part));
+                printed += &escape_controls(&decode(&mut incomplete, part));
             }
             assert_eq!(printed, "é\\u009b😀\\u202e\n", "{size}");
         }

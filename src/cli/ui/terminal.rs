@@ -3,9 +3,11 @@
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
 
+use consilience::escape_controls;
+use consilience_memory::support::relay::{self, relay};
 use itertools::Itertools;
 
-use super::output::{json_escaped, printable};
+use super::output::printable;
 use crate::failure::{Code, Result, require};
 
 /// Prints a diagnostic message to stderr. Command output goes to [`Stdout`](super::output::Stdout).
@@ -16,9 +18,13 @@ pub(crate) use say;
 
 /// Implements [`say`].
 pub fn print_message(message: fmt::Arguments<'_>) {
-    // Write errors are ignored: if stderr is closed, the message has no reader.
     let lines = message.to_string().lines().map(printable).join("\n");
-    let _ = writeln!(io::stderr(), "consilience: {lines}");
+    write_to_stderr(format!("consilience: {lines}\n"));
+}
+
+/// Neither a closed stderr nor a full one stops the caller, because the text then has no reader.
+fn write_to_stderr(text: String) {
+    relay(move || drop(io::stderr().write_all(text.as_bytes())));
 }
 
 /// Warns that the options with these clap ids have no effect. Prints nothing if there are none.
@@ -39,12 +45,12 @@ pub struct Log;
 
 impl Write for Log {
     fn write(&mut self, record: &[u8]) -> io::Result<usize> {
-        io::stderr().write_all(json_escaped(&String::from_utf8_lossy(record)).as_bytes())?;
+        write_to_stderr(escape_controls(&String::from_utf8_lossy(record)).into());
         Ok(record.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
+        Ok(())
     }
 }
 
@@ -78,7 +84,9 @@ pub fn confirm(question: &str) -> Result<bool> {
 
 /// Asks for a line of text. The caller must have checked that the command is interactive.
 pub fn ask(question: &str) -> Result<String> {
-    write!(io::stderr(), "{} ", json_escaped(question))?;
+    // The user must have seen what the question is about.
+    relay::flush();
+    write!(io::stderr(), "{} ", escape_controls(question))?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
     Ok(answer.trim().into())

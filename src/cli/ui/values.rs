@@ -55,21 +55,15 @@ pub fn named(value: &FieldValue) -> String {
     }
 }
 
-/// Adds the keys that say who wrote what to the row of a pattern. JSON always has the weights.
-pub fn add_authors(
-    row: &mut Value,
-    pattern: &Pattern,
-    writers: &Writers,
-    shows_weights: bool,
-    cli: &Cli,
-) {
+/// Adds the keys that say who wrote what to the row of a pattern.
+pub fn add_authors(row: &mut Value, pattern: &Pattern, writers: &Writers, cli: &Cli) {
     let values = pattern.values();
     if cli.json {
         row["nodes"] = contributions(pattern, writers);
         row["values"] = to_json(&values, writers);
     } else {
         let mut weighted = pattern.contributions();
-        weighted.retain(|each| each.confidence.is_some() && shows_weights);
+        weighted.retain(|each| each.confidence.is_some());
         row["nodes"] = json!(node_lines(&values, &weighted, writers));
     }
 }

@@ -19,12 +19,9 @@ pub enum Invalid {
         /// The greatest length in bytes that this kind of value may have.
         max: usize,
     },
-    /// A confidence or strength is NaN or infinite. Contains the number as text.
-    #[error("confidence and strength must be finite numbers, not {0}")]
-    NotFinite(String),
-    /// An encoded [`Ratio`](super::Ratio) is greater than 1.
-    #[error("confidence and strength must be between 0 and 1")]
-    NotARatio,
+    /// A confidence or strength is outside its range, or is NaN. Contains the number as text.
+    #[error("confidence and strength must be between 0 and 1, not {0}")]
+    NotARatio(String),
     /// An embedding has this number of dimensions, which is 0 or above [`DIMENSIONS_MAX`].
     #[error("embedding has {0} dimensions (1 to {max} allowed)", max = DIMENSIONS_MAX)]
     Dimensions(usize),

@@ -26,10 +26,11 @@ impl Ratio {
     /// The greatest ratio, which represents exactly 1.
     pub const ONE: Self = Self(1 << 30);
 
-    /// Rounds to the nearest ratio, clamping to the range 0 to 1. Fails for NaN and infinity.
+    /// Rounds to the nearest ratio. Fails unless `number` is within 0.001 of the range 0 to 1, which
+    /// allows for an engine that computes 1.0000001, but not for another scale such as percent.
     pub fn new(number: f64) -> Result<Self, Invalid> {
-        if !number.is_finite() {
-            return Err(Invalid::NotFinite(number.to_string()));
+        if !(-0.001..=1.001).contains(&number) {
+            return Err(Invalid::NotARatio(number.to_string()));
         }
         let units = (number.clamp(0.0, 1.0) * f64::from(Self::ONE.0)).round_ties_even();
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // 0 to 2^30
@@ -59,7 +60,7 @@ impl TryFrom<u32> for Ratio {
 
     fn try_from(units: u32) -> Result<Self, Invalid> {
         if units > Self::ONE.0 {
-            Err(Invalid::NotARatio)
+            Err(Invalid::NotARatio(format!("{units} / 2^30")))
         } else {
             Ok(Self(units))
         }
@@ -274,10 +275,12 @@ mod tests {
     }
 
     #[test]
-    fn finite_numbers_are_clamped_and_others_rejected() {
+    fn only_a_rounding_error_may_leave_the_range() {
         assert_eq!(Ratio::new(1.000_000_1), Ok(Ratio::ONE));
-        assert_eq!(Ratio::new(-0.5), Ok(Ratio::default()));
-        assert!(Ratio::new(f64::NAN).is_err() && Ratio::new(f64::INFINITY).is_err());
+        assert_eq!(Ratio::new(-1e-7), Ok(Ratio::default()));
+        for number in [-0.5, 1.01, 80.0, f64::NAN, f64::INFINITY] {
+            assert!(Ratio::new(number).is_err(), "{number}");
+        }
     }
 
     #[test]

@@ -537,6 +537,13 @@ impl Meaning {
     }
 }
 
+impl Entries {
+    /// Returns the digest of [`Pattern::text`].
+    pub fn shown_text(&self) -> Option<Digest> {
+        ranked(self).into_iter().find_map(|each| each.text)
+    }
+}
+
 /// Returns [`Sources::has_manual_writes`] and [`Sources::manual_episodes`].
 fn manual_writes(entries: &Entries) -> (bool, Option<BTreeSet<EpisodeId>>) {
     let has_manual_writes = entries.iter().any(|(dot, entry)| {

@@ -20,7 +20,7 @@ use super::sketches::{
     DOT_TO_COSINE, LANES, LEADER_BATCH, OFFSET, Projection, SLACK, SketchGroup, products,
     to_unit_vector,
 };
-use crate::search::{THREADS, in_parallel};
+use crate::platform::threads::{THREADS, in_parallel};
 use crate::similarity::{NORM, cosine_to_dot, dot, quantize};
 
 /// Row groups per block in [`EmbeddingMatrix::leaders`]. Each block spawns threads to compare its

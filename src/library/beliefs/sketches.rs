@@ -16,7 +16,7 @@
 use fearless_simd::prelude::*;
 use fearless_simd::{Level, dispatch, i16x32};
 
-use crate::search::in_parallel;
+use crate::platform::threads::in_parallel;
 
 /// The maximum width of a sketch. With many more dimensions, a dot product would overflow 16 bits.
 const WIDTH_MAX: usize = 2048;

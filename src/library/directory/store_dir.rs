@@ -537,10 +537,14 @@ pub fn lock(directory: &Path) -> Result<(LockFile, bool)> {
     let (file, is_read_only) = match platform::open_store_file(&options, &path) {
         Err(error) if matches!(error.kind(), Io::PermissionDenied | Io::ReadOnlyFilesystem) => {
             // A read-only copy may have no `LOCK` file.
-            (
-                File::open(&path).or_else(|_| File::open(directory.join("FORMAT")))?,
-                true,
-            )
+            let file = File::open(&path).or_else(|_| File::open(directory.join("FORMAT")));
+            match file {
+                Err(missing) if missing.kind() == Io::NotFound => {
+                    let context = format!("cannot create a store in {}", directory.display());
+                    return Err(Error::from(error).context(&context));
+                }
+                file => (file?, true),
+            }
         }
         file => (file?, false),
     };

@@ -75,7 +75,7 @@ impl ExchangeIo for SharedSpace<'_> {
             .write(&self.name, header, |mut output| match kind {
                 Kind::Request(_) => Ok(true),
                 Kind::Snapshot => {
-                    self.space.dump(&mut output)?;
+                    self.space.dump_compactly(&mut output)?;
                     // The snapshot of a new, empty replica must not supersede the files of the
                     // dropped one, whose events the header lists.
                     if self.store.generation(&self.space.name)? != self.generation {

@@ -9,7 +9,7 @@ use consilience_crdt::model::SpaceName;
 use super::erasures::ErasureFilter;
 use super::run::{Report, Run, Spaces, State};
 use crate::process::Call;
-use crate::store::{Observation, Space, Warnings};
+use crate::store::{Observation, Space, warn_about_dropped};
 use crate::tombstone::{BY_MEANING, Threshold};
 use crate::writer::{Error, ErrorKind, Result, lock, unless_dropped};
 
@@ -235,14 +235,14 @@ impl Feed {
         let observations = filter
             .apply(observations)
             .map_while(|kept| kept.map_err(|error| filtered = Err(error)).ok());
-        let mut warnings = Warnings::default();
+        let mut dropped = BTreeSet::new();
         let mut observations = observations.inspect(|observation| {
-            warnings.check(observation);
+            dropped.extend(observation.dropped_fields());
             // A description written by an engine has no weight.
             let has_opinion = observation.confidence.or(observation.strength).is_some();
             let has_only_weight = observation.weight.is_some() && !has_opinion;
             if has_only_weight {
-                warnings.dropped_fields.insert("weight (needs confidence)");
+                dropped.insert("weight (needs confidence)");
             }
         });
         let ignored = if self.is_by_meaning {
@@ -251,7 +251,7 @@ impl Feed {
             run.report_by_id(&mut observations)
                 .map(|()| BTreeSet::new())
         };
-        warnings.dropped_fields.extend(ignored?);
+        dropped.extend(ignored?);
         filtered?;
         run.report.before_erasure = filter.dropped.get();
 
@@ -261,7 +261,7 @@ impl Feed {
             space.call(Call::outrank_predecessors)?;
         }
 
-        warnings.log();
+        warn_about_dropped(dropped);
         Ok(run.report)
     }
 

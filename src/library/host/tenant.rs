@@ -177,7 +177,8 @@ impl Tenant {
     }
 
     /// Returns up to `limit` beliefs whose cosine similarity to `vector` is at least `threshold`,
-    /// best first. A failure to read the store is also logged and counted in the metrics.
+    /// best first. Fails if the beliefs have embeddings, but none as long as `vector`. A failure to
+    /// read the store is also logged and counted in the metrics.
     pub fn recall_vector(
         &self,
         vector: &[f32],

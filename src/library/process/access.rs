@@ -25,6 +25,7 @@ use super::claim::Claim;
 use super::local::{Local, Opener};
 use super::lock_holder;
 use super::remote::Remote;
+use super::removal::Removal;
 use crate::directory::no_store;
 use crate::platform::Stream;
 use crate::storage::SledIndex;
@@ -231,6 +232,14 @@ impl Access {
         request.result(self.answer(&request.call)?)
     }
 
+    /// Performs a removal, and returns the number of its changes that had an effect.
+    pub fn remove(&self, mut removal: Removal<'_>) -> Result<usize> {
+        self.with_retry(|session| {
+            let is_remote = matches!(session.backend, Backend::Remote(_));
+            removal.attempt(is_remote, &mut |call| session.call(call))
+        })
+    }
+
     /// Returns a listener for the next change to `space`, if this process is the lock holder.
     pub fn subscribe(&self, space: &SpaceName) -> Result<Option<EventListener>> {
         self.with_retry(|session| match session.backend {
@@ -282,7 +291,7 @@ impl Access {
     }
 
     /// Runs `calls` in one session, and retries if the lock holder exits before they complete.
-    /// A repeated write changes nothing, except that a removal also removes the writes since.
+    /// A repeated write counts as a later one, so a removal needs [`Access::remove`].
     fn with_retry<T>(&self, mut calls: impl FnMut(&mut Session) -> Result<T>) -> Result<T> {
         let mut attempts = 1;
         loop {

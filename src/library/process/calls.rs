@@ -208,6 +208,10 @@ calls! {
             local.retractor.hide_deleted(&space, &mut changes)?;
             changes
         };
+    /// Returns those of the patterns that any record of the log names.
+    logged = Logged(space: SpaceName, ids: BTreeSet<PatternId>)
+        -> BTreeSet<PatternId>, Read, LONG, encode, Raw
+        => writer.logged(&space, &ids)?;
     states = States(space: SpaceName, from: Key) -> Page<State>, Read, SHORT, encode, state(space)
         => writer.states(&space, from)?;
     hashes = Hashes(space: SpaceName, dots: Vec<Dot>) -> Vec<Hash4>, Read, SHORT, encode, Nothing
@@ -227,6 +231,10 @@ calls! {
             local.record_survivors(&space, &changes)?;
             writer.write(&space, changes)?
         };
+    /// Returns the entries from which each change would remove something.
+    removable = Removable(space: SpaceName, changes: Writes)
+        -> Vec<BTreeSet<Dot>>, Read, LONG, encode, Nothing
+        => writer.removable(space, changes)?;
     /// Writes the report of a consolidation engine, and returns the outcome of each change.
     report = Report(space: SpaceName, changes: Writes)
         -> Vec<Reported>, Write, LONG, encode, Nothing

@@ -252,6 +252,9 @@ impl PeerStatus {
             "comparing_seconds": self.comparing.as_secs_f64(),
             "through_others": self.through_others,
             "zone": self.zone,
+            "gossip_events": self.arrivals.gossip_events,
+            "pull_events": self.arrivals.pull_events,
+            "catch_up_patterns": self.arrivals.catch_up_patterns,
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Conditions on the metadata and observation time of a pattern.
+//! Conditions on the metadata, confidence and observation time of a pattern.
 //!
 //! A [`Filter`] is a tree that never exceeds its limits: a constructor that would produce an
 //! oversized or malformed tree returns an invalid filter instead, which holds only the reason.
@@ -15,19 +15,19 @@ use std::ops::{Bound, Not, RangeBounds};
 use std::slice;
 use std::time::SystemTime;
 
-use consilience_crdt::model::{Metadata, Pattern};
+use consilience_crdt::model::{Metadata, Pattern, Ratio};
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::index::fields::{Field, elements};
+use super::index::fields::{Field, elements, mean_confidence};
 use super::index::terms::terms;
 use crate::writer::{Error, ErrorKind, Result};
 
 /// What each condition adds to the size of a filter, besides its field name and values.
 const CONDITION_BYTES: usize = 32;
 
-/// A condition on the metadata and observation time of a pattern, for
+/// A condition on the metadata, confidence and observation time of a pattern, for
 /// [`QueryBuilder::filter`](crate::QueryBuilder::filter).
 ///
 /// A field is a top-level key of the pattern's [`Metadata`]. If the field holds a list, a condition
@@ -61,6 +61,7 @@ const CONDITION_BYTES: usize = 32;
 /// | `"tags": {"$in": ["a", "b"]}` | [`Filter::one_of`] |
 /// | `"year": {"$gte": 2020, "$lt": 2024}`, also `$gt` and `$lte` | [`Filter::range`] |
 /// | `"$observed": {"$gte": "2026-01-01T00:00:00Z"}` | [`Filter::observed`] |
+/// | `"$confidence": {"$gte": 0.8}` | [`Filter::confidence`] |
 /// | `"$fields": {"tags": ["a", "b"]}` | [`Filter::fields`] |
 /// | `"$and": [{…}, {…}]`, `"$or": [{…}, {…}]` | [`Filter::all`], [`Filter::any`] |
 /// | `"user": {"$exists": true}`, or `false` | [`Filter::exists`], or its negation |
@@ -97,6 +98,7 @@ enum Condition {
     Exists(Field),
     Not(Box<Condition>),
     Observed(Bounds<Timestamp>),
+    Confidence(Bounds<f64>),
     Group(Operator, Vec<Condition>),
 }
 
@@ -160,6 +162,16 @@ impl Filter {
         Self(bounds.and_then(|bounds| Tree::leaf(Condition::Observed(bounds), 0)))
     }
 
+    /// Matches if the mean of [`Pattern::confidence`], rounded to nine digits, is within `range`,
+    /// whose bounds are from 0 to 1. A pattern without a confidence never matches.
+    pub fn confidence(range: impl RangeBounds<f64>) -> Self {
+        let bounds = convert_bounds(&range, |limit| match Ratio::new(*limit) {
+            Ok(_) => Ok(*limit),
+            Err(_) => Err(format!("the confidence {limit} is not between 0 and 1")),
+        });
+        Self(bounds.and_then(|bounds| Tree::leaf(Condition::Confidence(bounds), 0)))
+    }
+
     /// Matches if the pattern has all of these fields with equal values. Values can be objects. If
     /// a value is a list, the pattern's field must contain all of its elements, so an empty list
     /// matches every pattern.
@@ -211,6 +223,7 @@ impl Filter {
                 .and_then(|metadata| metadata.get().ok())
                 .unwrap_or_default(),
             observed_at: pattern.observed_at,
+            confidence: mean_confidence(pattern),
         })
     }
 
@@ -410,6 +423,7 @@ struct Subject {
     fields: Map<String, Value>,
     /// Milliseconds since the Unix epoch.
     observed_at: Option<u64>,
+    confidence: Option<f64>,
 }
 
 impl Condition {
@@ -431,6 +445,9 @@ impl Condition {
                     Some(nanoseconds.cmp(&limit.as_nanosecond()))
                 })
             }),
+            Self::Confidence(bounds) => subject
+                .confidence
+                .is_some_and(|mean| bounds.contains(&mean)),
             Self::Group(Operator::And, conditions) => {
                 conditions.iter().all(|inner| inner.matches(subject))
             }

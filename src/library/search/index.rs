@@ -54,7 +54,7 @@ use crate::writer::{Cursor, lock};
 
 /// Version of the index file. Increment it when the tokenizer or the encoding of any row changes,
 /// so that old files are rebuilt.
-const FORMAT: u32 = 7;
+const FORMAT: u32 = 8;
 /// The blocks of the file are small and cached, because the boost of one query looks up 200 rows.
 const BLOCK_BYTES: u16 = 4096;
 /// The estimated memory of an unsaved row besides its content, in bytes: its slot in the map,

@@ -1,46 +1,15 @@
-//! Data parallelism on scoped threads.
+//! Runs iterators in parallel, and keeps the order of their items.
 
+use std::sync::Mutex;
 use std::sync::mpsc::sync_channel;
-use std::sync::{LazyLock, Mutex};
 use std::thread;
 
+use crate::platform::threads::THREADS;
 use crate::writer::{Result, lock};
 
-/// The number of available cores. Cached, because querying it takes as long as searching a thousand
-/// patterns.
-pub static THREADS: LazyLock<usize> =
-    LazyLock::new(|| thread::available_parallelism().map_or(1, usize::from));
 /// The most threads of [`flatten_in_parallel`]. One consumer cannot keep up with more, and each
 /// needs a buffer.
 const PRODUCERS_MAX: usize = 8;
-
-/// Runs `work` on each item, on all cores. A single item spawns no thread.
-pub fn in_parallel<T: Send>(items: Vec<T>, work: impl Fn(T) + Sync) {
-    from_queue(THREADS.min(items.len()), items.into_iter(), work);
-}
-
-/// Runs `work` on each item, on this many `threads` including the calling one. Each thread takes
-/// the next item when it is free, so a thread that the OS starts late does not delay the result.
-pub fn from_queue<T>(
-    threads: usize,
-    items: impl Iterator<Item = T> + Send,
-    work: impl Fn(T) + Sync,
-) {
-    let queue = Mutex::new(items);
-    let next = || lock(&queue).next();
-    let drain = || {
-        while let Some(item) = next() {
-            work(item);
-        }
-    };
-
-    thread::scope(|scope| {
-        for _ in 1..threads {
-            scope.spawn(drain);
-        }
-        drain();
-    });
-}
 
 /// Runs each job, a lazy iterator, on one of several threads, and passes all items to `consume` on
 /// the calling thread, in the order of `jobs.flatten()`. Stops at the first error.
@@ -52,7 +21,7 @@ pub fn flatten_in_parallel<T: Send, Job: Iterator<Item = Result<T>>>(
     mut consume: impl FnMut(T) -> Result<()>,
 ) -> Result<()> {
     let producers = PRODUCERS_MAX.min(*THREADS);
-    let jobs = &Mutex::new(jobs);
+    let jobs = &Mutex::new(jobs.fuse());
     thread::scope(|scope| {
         let (announce, outputs) = sync_channel(producers);
         for _ in 0..producers {
@@ -72,16 +41,17 @@ pub fn flatten_in_parallel<T: Send, Job: Iterator<Item = Result<T>>>(
                 }
                 Some(())
             };
-            thread::Builder::new()
-                .name("consilience-scan".into())
-                .spawn_scoped(scope, move || while run_next().is_some() {})?;
+            let thread = thread::Builder::new().name("consilience-scan".into());
+            drop(thread.spawn_scoped(scope, move || while run_next().is_some() {}));
         }
         drop(announce);
 
         for item in outputs.into_iter().flatten() {
             consume(item?)?;
         }
-        Ok(())
+        // Jobs are only left if no thread could start.
+        let mut jobs = lock(jobs);
+        jobs.by_ref().flatten().try_for_each(|item| consume(item?))
     })
 }
 

@@ -18,7 +18,9 @@ use crate::keys::Keyring;
 use crate::platform::environment;
 use crate::process::ErasedNode;
 use crate::process::{Call, NetworkCall};
-use crate::tombstone::{Erased, ErasedHeader, Extent, NewMark, SharedEpisodes, is_sentinel};
+use crate::tombstone::{
+    Erased, ErasedHeader, Extent, NewMark, SharedEpisodes, Tombstone, is_sentinel,
+};
 use crate::writer::{Error, ErrorKind, ErrorReason, Removed, Result, milliseconds, random};
 
 /// How often [`Space::erase`] polls for nodes that have finished.
@@ -67,6 +69,10 @@ impl Space {
     /// replicated. On a copy that has not been [released](crate::Cluster::release), the call fails
     /// and changes nothing.
     ///
+    /// If this node has no [trace](crate::Inspector::has_traces) of an id, the call does all of
+    /// this and then fails with [`ErrorKind::NotFound`], because the id or the space may be wrong.
+    /// Repeating an erasure that has found its patterns succeeds.
+    ///
     /// If another node wrote to a pattern manually and concurrently with the removal, the pattern
     /// reappears with that write and the call returns immediately; check with [`Space::get`].
     /// Backups are not erased, but a [restore](Store::restore) leaves the patterns out.
@@ -80,6 +86,18 @@ impl Space {
         patterns: impl IntoIterator<Item = P>,
         timeout: Duration,
     ) -> Result<Vec<ErasedNode>> {
+        let (ids, miss) = self.inspect().find_to_erase(patterns)?;
+        let nodes = self.erase_any(ids, timeout)?;
+        miss.map_or(Ok(nodes), Err)
+    }
+
+    /// Like [`Space::erase`], but takes the ids literally and accepts unknown ones.
+    #[doc(hidden)]
+    pub fn erase_any<P: AsRef<str>>(
+        &self,
+        patterns: impl IntoIterator<Item = P>,
+        timeout: Duration,
+    ) -> Result<Vec<ErasedNode>> {
         let ids = self.with_continuations(parse_ids(patterns)?)?;
         if ids.is_empty() {
             return Ok(Vec::new());
@@ -87,7 +105,7 @@ impl Space {
         self.erase_extent(&ids, Extent::Patterns, timeout)
     }
 
-    /// Like [`Space::erase`], but also erases everything that was removed from the other patterns
+    /// Like [`Space::erase_any`], but also erases everything that was removed from the other patterns
     /// of the space, such as the old text of a corrected one. `patterns` may be empty, and their
     /// number is not limited.
     ///
@@ -145,8 +163,36 @@ impl Space {
         Ok(nodes)
     }
 
+    /// See [`Maintenance::erase_episodes`](crate::Maintenance::erase_episodes). Also returns whether
+    /// the space cited any of the episodes, or had deleted one before.
+    pub(crate) fn erase_episodes(
+        &self,
+        episodes: BTreeSet<EpisodeId>,
+        timeout: Duration,
+    ) -> Result<(Vec<ErasedNode>, bool)> {
+        self.store.cluster().check_released()?;
+        self.store.space(&self.name)?;
+        let tombstones = self.tombstone_index()?;
+        let is_recorded = |entry: &Tombstone| {
+            !entry.removed.is_disjoint(&episodes) || !entry.reported.is_disjoint(&episodes)
+        };
+        let names = episodes.iter().map(ToString::to_string).collect();
+        let is_known = episodes.iter().any(|id| tombstones.erased().contains(id))
+            || tombstones
+                .all()
+                .iter()
+                .any(|each| is_recorded(&each.record))
+            || !self.deleted_among(names)?.is_empty();
+
+        let before = self.replication().versions()?;
+        let maintenance = self.store.maintenance();
+        maintenance.retract_episodes(&self.name, episodes)?;
+        let was_cited = self.replication().versions()? != before;
+        Ok((self.erase_deleted(timeout)?, is_known || was_cited))
+    }
+
     /// Erases the bytes of the episodes that were deleted so far.
-    pub(super) fn erase_deleted(&self, timeout: Duration) -> Result<Vec<ErasedNode>> {
+    fn erase_deleted(&self, timeout: Duration) -> Result<Vec<ErasedNode>> {
         let mut erasure = Erasure::new(Erasure::keys_for_deleted(&self.name))?;
         for (space, versions) in self.versions_with_tombstones()? {
             erasure.add_events(&space, &model::Versions::default(), &versions.0);

@@ -4,17 +4,16 @@
 
 pub mod conflicts;
 pub mod groups;
+mod traces;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use consilience_crdt::model::codec::key;
 use consilience_crdt::model::{DIMENSIONS_MAX, Key, Pattern, PatternId};
 
 use super::patterns::Partition;
 use super::space::Space;
 use crate::deletion::Shows;
-use crate::erasure::{ALL_PATTERNS, Erasure, Progress};
 use crate::process::{Call, Local};
 use crate::storage::cache_directory;
 use crate::writer::{EmbeddingMatrix, PastChange, Result};
@@ -41,57 +40,15 @@ impl Inspector<'_> {
     /// Changes that are not in the log only include the parts that have not been
     /// removed or overwritten; see [`PastChange::is_partial`].
     pub fn history(&self, pattern: impl AsRef<str>) -> Result<Vec<PastChange>> {
-        let id = PatternId::new(pattern.as_ref())?;
+        let id = self.space.stored_id(pattern.as_ref())?;
         self.space.call(|space| Call::history(space, id, true))
     }
 
     /// Like [`history`](Self::history), but only returns the changes that are still in the log.
     /// That excludes changes that arrived merged into a pattern's state during a catch-up.
     pub fn logged_history(&self, pattern: impl AsRef<str>) -> Result<Vec<PastChange>> {
-        let id = PatternId::new(pattern.as_ref())?;
+        let id = self.space.stored_id(pattern.as_ref())?;
         self.space.call(|space| Call::history(space, id, false))
-    }
-
-    /// Returns `true` if this node has any trace of a pattern: it exists, it was removed but still
-    /// appears in the log or in the tombstones kept for a [`Feed`](crate::Feed), or it was erased
-    /// in the last 90 days.
-    ///
-    /// Scans the whole log if the pattern does not exist.
-    pub fn has_traces(&self, pattern: impl AsRef<str>) -> Result<bool> {
-        let id = PatternId::new(pattern.as_ref())?;
-        Ok(self.has_records(&id)? || self.was_erased(&id)?)
-    }
-
-    /// Like [`has_traces`](Self::has_traces), but does not count an erasure.
-    #[doc(hidden)]
-    pub fn has_records(&self, pattern: impl AsRef<str>) -> Result<bool> {
-        let tombstones = self.space.replication().tombstones()?;
-        for space in [self.space].into_iter().chain(&tombstones) {
-            if space.find(&pattern)?.is_some() {
-                return Ok(true);
-            }
-        }
-        Ok(!self.logged_history(pattern)?.is_empty())
-    }
-
-    /// Whether a request of the last 90 days names the pattern, and found something to erase here.
-    /// A request for the whole history names no pattern, and stands for the retired ids.
-    fn was_erased(&self, id: &PatternId) -> Result<bool> {
-        let key = key(self.space.name(), id);
-        let space = Erasure::space_digest(&self.space.name);
-        let is_retired = self.space.trash().retired()?.contains(id.as_str())?;
-        // A store that is not writable cannot list its requests.
-        let mut requests = self.space.store.erasures().unwrap_or_default();
-        requests.retain(|request| {
-            request.keys.contains(&key)
-                || is_retired && request.keys.contains(&ALL_PATTERNS) && request.concerns(space)
-        });
-
-        let has_found = |progress: &Progress| {
-            progress.has_found && requests.iter().any(|request| request.id == progress.id)
-        };
-        let progress = || self.space.store.call(&Call::erasure_progress());
-        Ok(!requests.is_empty() && progress().map_or(true, |all| all.iter().any(has_found)))
     }
 
     /// Calls `visit` with every label, text and metadata object that the log holds for this space

@@ -16,8 +16,7 @@ use super::format0;
 use super::handle::Store;
 use super::space::parse_ids;
 use crate::process::{Call, ErasedNode, Incarnations};
-use crate::writer::Result;
-use crate::writer::{Damage, milliseconds};
+use crate::writer::{Damage, Error, ErrorKind, Result, milliseconds};
 
 /// The operations that keep a store healthy, returned by [`Store::maintenance`].
 #[derive(Clone, Debug)]
@@ -151,15 +150,26 @@ impl Maintenance<'_> {
     /// The call waits for the nodes and reports them as [`Space::erase`](crate::Space::erase) does.
     /// It erases no text that is not a [quote](crate::Observation::quote), no label and no
     /// embedding of a pattern that has other episodes left.
+    ///
+    /// If the space neither cites any of the episodes nor has deleted one before, the call does all
+    /// of this and then fails with [`NotFound`](crate::ErrorKind::NotFound).
     pub fn erase_episodes<E: AsRef<str>>(
         &self,
         space: impl AsRef<str>,
         episodes: impl IntoIterator<Item = E>,
         timeout: Duration,
     ) -> Result<Vec<ErasedNode>> {
-        self.store.cluster().check_released()?;
-        self.retract_episodes(&space, episodes)?;
-        self.store.existing_space(space)?.erase_deleted(timeout)
+        let space = self.store.handle_of(SpaceName::new(space.as_ref())?);
+        let (nodes, has_found) = space.erase_episodes(parse_ids(episodes)?, timeout)?;
+        if has_found {
+            return Ok(nodes);
+        }
+        let message = format!(
+            "space \"{}\" cites none of these episodes on this node, so check the spelling and the \
+             space: the erasure was still carried out, and reaches any other nodes",
+            space.name
+        );
+        Err(Error::new(ErrorKind::NotFound, message))
     }
 
     /// Keeps the search indexes up to date on a background thread, so that the first search of a

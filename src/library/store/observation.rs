@@ -4,7 +4,6 @@
 //! stored.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::SystemTime;
 
 use consilience_crdt::model::{
@@ -14,8 +13,7 @@ use consilience_crdt::model::{
 use serde::Serialize;
 
 use crate::platform::environment;
-use crate::writer::{Error, Result};
-use crate::writer::{Writes, milliseconds};
+use crate::writer::{Error, Result, milliseconds};
 
 /// A write to one pattern, typically the result of a consolidation run.
 ///
@@ -38,8 +36,8 @@ use crate::writer::{Writes, milliseconds};
 /// From JSON and other human-readable formats, an observation deserializes the fields of
 /// [`Store::load_observations`](crate::Store::load_observations), of which only `pattern` or `id`
 /// is required. Any other field is an error, and so is `space`, because the program chooses that.
-/// The values are then stored like those of the methods below. Unlike in a file, a confidence is
-/// thus clamped, and the id is not normalized.
+/// The values are then stored like those of the methods below. Unlike in a file, the id is thus not
+/// normalized.
 ///
 /// ```
 /// # use consilience::Observation;
@@ -165,9 +163,8 @@ impl Observation {
         self
     }
 
-    /// Sets the confidence that the pattern is true, from 0 to 1. Values outside that range are
-    /// clamped, because an engine may compute 1.0000001. One that is far outside, such as 80, also
-    /// logs a warning.
+    /// Sets the confidence that the pattern is true, from 0 to 1. A value outside that range is
+    /// invalid, unless it is a rounding error such as 1.0000001.
     #[must_use]
     pub fn confidence(mut self, confidence: f64) -> Self {
         self.confidence = Some(confidence);
@@ -226,22 +223,6 @@ impl Observation {
         weight.into_iter().chain(at).filter(move |_| is_bare)
     }
 
-    /// Converts observations into changes, and logs their [`Warnings`].
-    pub(super) fn into_changes(observations: impl IntoIterator<Item = Self>) -> Result<Writes> {
-        Self::into_changes_dyn(&mut observations.into_iter())
-    }
-
-    /// The body of [`Observation::into_changes`], which is compiled only once.
-    fn into_changes_dyn(observations: &mut dyn Iterator<Item = Self>) -> Result<Writes> {
-        let mut warnings = Warnings::default();
-        let observations = observations.inspect(|observation| warnings.check(observation));
-        let changes = observations
-            .map(Self::into_change)
-            .collect::<Result<_, _>>()?;
-        warnings.log();
-        Ok(Arc::new(changes))
-    }
-
     /// Converts the observation into a change, paired with the current time in milliseconds.
     pub(crate) fn into_change(self) -> Result<(model::Change, u64)> {
         Ok((
@@ -296,49 +277,10 @@ impl Observation {
     }
 }
 
-/// Whether a confidence or a strength is further from the range 0 to 1 than rounding explains. A
-/// value like 80 suggests another scale.
-pub(crate) fn is_far_out_of_range(ratio: f64) -> bool {
-    !(-0.001..=1.001).contains(&ratio)
-}
-
-/// What a batch of observations has that is not stored as given. Each kind is logged once.
-#[derive(Default)]
-pub(crate) struct Warnings {
-    /// See [`Observation::dropped_fields`].
-    pub dropped_fields: BTreeSet<&'static str>,
-    /// The pattern, the field and the value of the first ratio that is far out of range.
-    clamped: Option<(String, &'static str, f64)>,
-}
-
-impl Warnings {
-    pub fn check(&mut self, observation: &Observation) {
-        self.dropped_fields.extend(observation.dropped_fields());
-
-        for (field, ratio) in [
-            ("confidence", observation.confidence),
-            ("strength", observation.strength),
-        ] {
-            if let Some(ratio) = ratio
-                && ratio.is_finite()
-                && is_far_out_of_range(ratio)
-                && self.clamped.is_none()
-            {
-                self.clamped = Some((observation.pattern.clone(), field, ratio));
-            }
-        }
-    }
-
-    pub fn log(self) {
-        if !self.dropped_fields.is_empty() {
-            let fields = Vec::from_iter(self.dropped_fields).join(", ");
-            tracing::warn!("ignored observation fields: {fields}");
-        }
-        if let Some((pattern, field, ratio)) = self.clamped {
-            tracing::warn!(
-                ?pattern,
-                "{field} {ratio} is not between 0 and 1, and was clamped"
-            );
-        }
+/// Logs the [dropped fields](Observation::dropped_fields) of a batch of observations.
+pub(crate) fn warn_about_dropped(fields: BTreeSet<&'static str>) {
+    if !fields.is_empty() {
+        let fields = Vec::from_iter(fields).join(", ");
+        tracing::warn!("ignored observation fields: {fields}");
     }
 }

@@ -18,8 +18,8 @@ use crate::writer::{Page, Result, key_ranges};
 /// An iterator over the patterns of a space, returned by [`Space::iter`].
 pub struct Patterns {
     space: Space,
-    /// The start key of the first page, or `None` once that page has been requested.
-    first: Option<Key>,
+    /// The start key of the next page, unless a thread is reading that page.
+    unread: Option<Key>,
     page: std::vec::IntoIter<Pattern>,
     /// The thread that is prefetching the next page.
     next: Option<JoinHandle<Result<Page<Pattern>>>>,
@@ -45,7 +45,7 @@ impl Space {
         Patterns {
             must_check: !self.skips_lost,
             space: self.clone(),
-            first: Some(Key::default()),
+            unread: Some(Key::default()),
             page: Vec::new().into_iter(),
             next: None,
         }
@@ -161,7 +161,7 @@ impl Iterator for Patterns {
         while self.page.len() == 0 {
             let read = match self.next.take() {
                 Some(thread) => thread.join().unwrap_or_else(|panic| resume_unwind(panic)),
-                None if let Some(first) = self.first.take() => self.space.page(first),
+                None if let Some(from) = self.unread.take() => self.space.page(from),
                 None if take(&mut self.must_check) => {
                     return self.space.check_complete().err().map(Err);
                 }
@@ -175,10 +175,15 @@ impl Iterator for Patterns {
                 }
             };
 
-            let space = self.space.clone();
             self.page = page.into_iter();
-            let read = |from| environment::inherit(move || space.page(from));
-            self.next = next.map(read).map(thread::spawn);
+            if let Some(from) = next {
+                let space = self.space.clone();
+                let read = environment::inherit(move || space.page(from));
+                match thread::Builder::new().spawn(read) {
+                    Ok(thread) => self.next = Some(thread),
+                    Err(_) => self.unread = Some(from),
+                }
+            }
         }
         self.page.next().map(Ok)
     }

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use consilience_crdt::model::{Pattern, PatternId};
+use itertools::Itertools;
 
 use self::beliefs::{Keep, beliefs_of_hits, nearest_beliefs, sampled_citing, text_digests};
 use super::space::Space;
@@ -17,7 +18,7 @@ use crate::beliefs::{BeliefSummary, Member};
 use crate::deletion::Shows;
 use crate::process::{Call, Local};
 use crate::search::{Filter, PatternSelection, SearchHit, TextMatch};
-use crate::writer::{ErrorKind, Result};
+use crate::writer::{Error, ErrorKind, Result};
 
 /// The minimum number of candidates that a hybrid query requests from each of the two searches.
 const CANDIDATES: usize = 100;
@@ -119,9 +120,10 @@ impl QueryBuilder<'_> {
 
     /// Vector search: ranks the patterns by the cosine similarity of their embedding to `vector`.
     ///
-    /// The search is exact. It skips embeddings with a different number of dimensions; see
-    /// [`Inspector::dimensions`](crate::Inspector::dimensions). The first search builds or loads
-    /// an index, which takes about one byte of memory per dimension for each embedding.
+    /// The search is exact. It skips embeddings with a different number of dimensions, and fails if
+    /// those are all that the space has; see [`Inspector::dimensions`](crate::Inspector::dimensions).
+    /// The first search builds or loads an index, which takes about one byte of memory per dimension
+    /// for each embedding.
     pub fn vector(mut self, vector: &[f32]) -> Self {
         self.vector = Some(vector.to_vec());
         self
@@ -150,7 +152,7 @@ impl QueryBuilder<'_> {
     /// Runs the query and returns the results, best first.
     ///
     /// Fails with [`ErrorKind::Invalid`] if a filter or episode id is invalid, or if the vector
-    /// contains a value that is not finite.
+    /// contains a value that is not finite or has another length than all embeddings.
     pub fn run(&self) -> Result<Vec<Hit>> {
         let selection = self.selection()?;
         let hits = if self.is_ranked() {
@@ -210,7 +212,12 @@ impl QueryBuilder<'_> {
                 let top = |count| self.text_matches(text, count, &selection);
                 beliefs_of_hits(&beliefs, count, &is_selected, keep, top)
             }
-            Ranking::Vector(vector) => nearest_beliefs(&beliefs, vector, count, &is_selected, keep),
+            Ranking::Vector(vector) => {
+                let members = beliefs.iter().flat_map(|belief| &belief.members);
+                let embeddings = members.filter_map(|member| member.embedding.as_ref());
+                check_dimensions(vector, embeddings.map(Vec::len))?;
+                nearest_beliefs(&beliefs, vector, count, &is_selected, keep)
+            }
         })?;
         let hits = hits.into_iter().filter_map(|(pattern, score)| {
             let belief = beliefs.get(pattern.id.as_str())?.clone();
@@ -264,12 +271,18 @@ impl QueryBuilder<'_> {
         count: usize,
         selection: &PatternSelection,
     ) -> Result<Vec<SearchHit>> {
-        self.space.call(|space| match ranking {
+        let hits = self.space.call(|space| match ranking {
             Ranking::Text(text) => Call::search(space, text.into(), count, selection.clone()),
             Ranking::Vector(vector) => {
                 Call::similar(space, vector.to_vec(), count, selection.clone())
             }
-        })
+        })?;
+        if let Ranking::Vector(vector) = ranking
+            && hits.is_empty()
+        {
+            check_dimensions(vector, self.space.inspect().dimensions()?.into_keys())?;
+        }
+        Ok(hits)
     }
 
     /// Like [`Self::search`] by text, without reading the patterns if that is possible.
@@ -361,6 +374,27 @@ impl QueryBuilder<'_> {
         let sets = lookups.into_iter().map(BTreeSet::from_iter);
         Ok(sets.reduce(|a, b| &a & &b))
     }
+}
+
+/// Fails if a space has embeddings with these `lengths`, and `vector` can be compared with none.
+fn check_dimensions(vector: &[f32], lengths: impl Iterator<Item = usize>) -> Result<()> {
+    let mut others = BTreeSet::new();
+    for length in lengths {
+        if length == vector.len() {
+            return Ok(());
+        }
+        others.insert(length);
+    }
+    if others.is_empty() {
+        return Ok(());
+    }
+
+    let message = format!(
+        "this vector has {} dimensions, but the embeddings in this space have {}",
+        vector.len(),
+        others.iter().join(" or ")
+    );
+    Err(Error::new(ErrorKind::Invalid, message))
 }
 
 /// Fuses two rankings by adding their normalized scores. Text scores are divided by the top score.

@@ -3,6 +3,8 @@
 //! A write is validated here and sent to the writer thread as a batch of changes. Except for
 //! [`Space::queue`], it is durable when the method returns. Reads do not wait for the writer.
 
+pub(super) mod ids;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -11,10 +13,10 @@ use consilience_crdt::model::{Change, Digest, EpisodeId, Invalid, Pattern, Patte
 use serde::de::DeserializeOwned;
 
 use super::handle::Store;
-use super::observation::Observation;
+use super::observation::{Observation, warn_about_dropped};
 use crate::deletion::Shows;
 use crate::platform::environment;
-use crate::process::{Call, Local, Request};
+use crate::process::{Call, Local, Removal, Request};
 use crate::tombstone::{BY_MEANING, space_of};
 use crate::writer::{Error, ErrorKind, ReadMode, Reported, Result, Writes, lock, milliseconds};
 
@@ -120,7 +122,25 @@ impl Space {
         &self,
         observations: impl IntoIterator<Item = Observation>,
     ) -> Result<usize> {
-        self.change_all(Observation::into_changes(observations)?)
+        self.change_all(self.changes_for(&mut observations.into_iter())?)
+    }
+
+    /// Converts observations into changes to this space, and logs the fields that they drop.
+    pub(super) fn changes_for(
+        &self,
+        observations: &mut dyn Iterator<Item = Observation>,
+    ) -> Result<Writes> {
+        let mut dropped = BTreeSet::new();
+        let mut changes = Vec::new();
+        for mut observation in observations {
+            dropped.extend(observation.dropped_fields());
+            if let Some(id) = self.normalized_id(&observation.pattern)? {
+                observation.pattern = id;
+            }
+            changes.push(observation.into_change()?);
+        }
+        warn_about_dropped(dropped);
+        Ok(Arc::new(changes))
     }
 
     /// Like [`Space::observe`], but returns without waiting for the disk, unless another process
@@ -129,7 +149,7 @@ impl Space {
     /// If the queue is full, fails with [`ErrorKind::Busy`](crate::ErrorKind::Busy) and writes
     /// nothing.
     pub fn queue(&self, observation: Observation) -> Result<()> {
-        let changes = Observation::into_changes([observation])?;
+        let changes = self.changes_for(&mut [observation].into_iter())?;
         let Some(local) = self.store.local() else {
             return self.change_all(changes).map(drop);
         };
@@ -168,7 +188,7 @@ impl Space {
         pattern: impl AsRef<str>,
         episodes: impl IntoIterator<Item = E>,
     ) -> Result<()> {
-        let pattern = PatternId::new(pattern.as_ref())?;
+        let pattern = self.stored_id(pattern.as_ref())?;
         let episodes = parse_ids(episodes)?;
         self.change(Change::CiteAgain(pattern, episodes)).map(drop)
     }
@@ -180,7 +200,7 @@ impl Space {
         pattern: impl AsRef<str>,
         episodes: impl IntoIterator<Item = E>,
     ) -> Result<()> {
-        let pattern = PatternId::new(pattern.as_ref())?;
+        let pattern = self.stored_id(pattern.as_ref())?;
         self.change(Change::CiteMissing(pattern, parse_ids(episodes)?))
             .map(drop)
     }
@@ -194,7 +214,7 @@ impl Space {
         pattern: impl AsRef<str>,
         episodes: impl IntoIterator<Item = E>,
     ) -> Result<bool> {
-        let pattern = PatternId::new(pattern.as_ref())?;
+        let pattern = self.stored_id(pattern.as_ref())?;
         let episodes = parse_ids(episodes)?;
         let mut retractions = Vec::new();
         for id in self.continuations(vec![pattern.clone()])? {
@@ -205,7 +225,7 @@ impl Space {
             }
         }
         retractions.push(Change::Retract(pattern, episodes));
-        Ok(self.change_all(timestamped(retractions))? > 0)
+        Ok(self.remove_once(retractions, Call::write)? > 0)
     }
 
     /// Like [`Space::retract`], for several patterns in one atomic write. Returns how many of them
@@ -218,13 +238,14 @@ impl Space {
         let changes = retractions
             .into_iter()
             .map(|(pattern, episodes)| Change::Retract(pattern.clone(), episodes.clone()));
-        self.change_all(timestamped(changes))
+        self.remove_once(changes, Call::write)
     }
 
     /// Withdraws this replica's opinion (its confidence and strength) on a pattern. Returns `true`
     /// if it had one.
     pub fn withdraw(&self, pattern: impl AsRef<str>) -> Result<bool> {
-        self.change(Change::Withdraw(PatternId::new(pattern.as_ref())?))
+        let withdrawal = Change::Withdraw(self.stored_id(pattern.as_ref())?);
+        Ok(self.remove_once([withdrawal], Call::write)? > 0)
     }
 
     /// Removes a pattern. Returns `true` if it existed. To be able to undo the removal, use
@@ -241,8 +262,20 @@ impl Space {
         &self,
         patterns: impl IntoIterator<Item = P>,
     ) -> Result<usize> {
-        let ids = self.with_continuations(parse_ids(patterns)?)?;
-        self.change_all(timestamped(ids.into_iter().map(Change::Remove)))
+        let ids = self.with_continuations(self.stored_ids(patterns)?)?;
+        self.remove_once(ids.into_iter().map(Change::Remove), Call::write)
+    }
+
+    /// Makes the `call` that applies `removals`, so that it takes effect once even if the process
+    /// that has the store open dies.
+    pub(super) fn remove_once(
+        &self,
+        removals: impl IntoIterator<Item = Change>,
+        call: impl Fn(SpaceName, Writes) -> Request<usize>,
+    ) -> Result<usize> {
+        self.store.check_mode()?;
+        let removal = Removal::new(&self.name, timestamped(removals), &call);
+        self.store.access().remove(removal)
     }
 
     /// Adds the continuations of these patterns: see [`Feed::by_meaning`](crate::Feed::by_meaning).
@@ -364,7 +397,7 @@ impl Space {
     /// with [`ErrorKind::Damaged`] if the pattern is lost, or is absent and may have been lost.
     pub fn get(&self, pattern: impl AsRef<str>) -> Result<Option<Pattern>> {
         let id = pattern.as_ref();
-        let found = self.find(id)?;
+        let found = self.find(self.stored_id(id)?)?;
         if found.is_none() && self.call(Call::may_lack_patterns)? {
             let message = format!(
                 "pattern \"{id}\" is absent, but may have been lost, because the log is damaged: \
@@ -375,8 +408,8 @@ impl Space {
         Ok(found)
     }
 
-    /// Like [`Space::get`], but trusts an absence. For the reads that prepare a write, which has
-    /// to work during a repair.
+    /// Like [`Space::get`], but takes the id literally and trusts an absence. For the reads that
+    /// prepare a write, which has to work during a repair.
     #[doc(hidden)]
     pub fn find(&self, pattern: impl AsRef<str>) -> Result<Option<Pattern>> {
         let id = PatternId::new(pattern.as_ref())?;

@@ -192,7 +192,7 @@ impl Replication<'_> {
         &self,
         observations: impl IntoIterator<Item = Observation>,
     ) -> Result<()> {
-        let writes = Observation::into_changes(observations)?;
+        let writes = self.space.changes_for(&mut observations.into_iter())?;
         let changes: Vec<&model::Change> = writes.iter().map(|(change, _)| change).collect();
         let [seed @ .., _, _, _, _, _, _, _, _] = digest(&encode(&changes)).0;
         let seed = u64::from_le_bytes(seed);

@@ -15,7 +15,7 @@ use consilience_crdt::replica::State;
 use itertools::Itertools;
 
 use super::observation::Observation;
-use super::space::{Space, parse_ids, timestamped};
+use super::space::Space;
 use crate::platform::environment;
 use crate::process::Call;
 use crate::tombstone::{
@@ -117,13 +117,13 @@ impl Trash<'_> {
         patterns: impl IntoIterator<Item = P>,
         by: &str,
     ) -> Result<usize> {
-        let ids = parse_ids(patterns)?;
+        let ids = self.space.stored_ids(patterns)?;
         self.check_capacity(&ids)?;
 
         let ids = self.space.with_continuations(ids)?;
-        let removals = timestamped(ids.into_iter().map(Change::Remove));
-        self.space
-            .call(|space| Call::forget(space, removals, by.into()))
+        let removals = ids.into_iter().map(Change::Remove);
+        let forget = |space, removals| Call::forget(space, removals, by.into());
+        self.space.remove_once(removals, forget)
     }
 
     /// Removes patterns, and keeps feeds from storing their meaning again, whatever evidence
@@ -137,14 +137,13 @@ impl Trash<'_> {
         &self,
         patterns: impl IntoIterator<Item = P>,
     ) -> Result<usize> {
-        let ids = self.space.with_continuations(parse_ids(patterns)?)?;
-        let removals = timestamped(ids.into_iter().map(Change::Remove));
-        self.space
-            .call(|space| Call::remove_forever(space, removals))
+        let ids = self.space.stored_ids(patterns)?;
+        let ids = self.space.with_continuations(ids)?;
+        let removals = ids.into_iter().map(Change::Remove);
+        self.space.remove_once(removals, Call::remove_forever)
     }
 
-    /// Fails if a tombstone would exceed the episode limit. The writer only logs that, after it has
-    /// removed the pattern.
+    /// Fails if a tombstone would exceed the episode limit, and so could not keep all episodes.
     fn check_capacity(&self, ids: &BTreeSet<PatternId>) -> Result<()> {
         for id in ids {
             let mut episodes = match self.space.find(id) {
@@ -210,7 +209,8 @@ impl Trash<'_> {
     /// Returns the entry of [`Trash::list`] with this id, if there is one. Reads only that pattern
     /// and its tombstone, unless an engine has written the pattern again.
     pub fn get(&self, pattern: impl AsRef<str>) -> Result<Option<Forgotten>> {
-        match self.space.tombstone(pattern.as_ref()) {
+        let id = self.space.stored_id(pattern.as_ref());
+        match id.and_then(|id| self.space.tombstone(id.as_str())) {
             Ok(Some(tombstone)) => self.entry(&tombstone, &mut None),
             Err(error) if error.kind() != ErrorKind::Damaged => Err(error),
             _ => Ok(None),
@@ -407,7 +407,7 @@ impl Trash<'_> {
     ///
     /// If nodes had written conflicting texts, all of them are restored, and are in conflict again.
     pub fn restore(&self, pattern: impl AsRef<str>) -> Result<bool> {
-        let id = PatternId::new(pattern.as_ref())?;
+        let id = self.space.stored_id(pattern.as_ref())?;
         let Some((record, pattern)) = self.restorable_tombstone(&id)? else {
             return Ok(false);
         };
@@ -445,7 +445,7 @@ impl Trash<'_> {
                 states.push(self.as_state(restored, other_texts, manual_parts)?);
             }
         }
-        let changes = Observation::into_changes(observations)?;
+        let changes = self.space.changes_for(&mut observations.into_iter())?;
         self.space
             .call(|space| Call::undo_removal(space, changes, states))?;
         Ok(true)

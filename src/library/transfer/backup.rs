@@ -6,8 +6,9 @@ use std::io::Write;
 
 use consilience_crdt::model::SpaceName;
 
-use super::dump::{write_body, write_line};
-use super::lines::{StoreLine, Trailer};
+use super::dump::write_body;
+use super::lines::{Form, StoreLine, Trailer};
+use crate::json::write_json_line;
 use crate::process::{Call, Incarnations};
 use crate::store::{Space, Store};
 use crate::tombstone::space_of;
@@ -160,9 +161,9 @@ impl<'a> BackupWriter<'a> {
     fn write(&mut self, space: &Space, start: DumpStart, is_withheld: bool) -> Result<()> {
         if let Some(mut previous) = self.trailer.take() {
             previous.more = true;
-            write_line(self.output, &previous)?;
+            write_json_line(self.output, &previous)?;
         }
-        let (trailer, authors) = write_body(space, start, is_withheld, self.output)?;
+        let (trailer, authors) = write_body(space, start, Form::Compact, is_withheld, self.output)?;
         self.trailer = Some(trailer);
         if !space.name.is_hidden() {
             self.authors.extend(authors.iter().map(ToString::to_string));
@@ -186,7 +187,7 @@ impl<'a> BackupWriter<'a> {
             let is_author =
                 |store: &&Incarnations| self.authors.contains(&store.replica.to_string());
             trailer.store = self.store.as_ref().filter(is_author).map(StoreLine::new);
-            write_line(self.output, &trailer)?;
+            write_json_line(self.output, &trailer)?;
         }
         Ok(self.output.flush()?)
     }

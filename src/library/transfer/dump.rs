@@ -4,7 +4,7 @@
 //! again at the end, so that the dump is consistent with its final version vector.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Write};
+use std::io::Write;
 use std::sync::Arc;
 
 use consilience_crdt::model::codec::{entries_digest, key};
@@ -12,10 +12,10 @@ use consilience_crdt::model::{
     Actor, Digest, Dot, Entries, Hash4, Key, PatternId, ReplicaId, Versions,
 };
 use consilience_crdt::replica::State;
-use serde::Serialize;
 
 use super::Digests;
-use super::lines::{EventHasher, FORMATS, HashesLine, Header, PatternLine, Trailer};
+use super::lines::{EventHasher, FORMATS, Form, HashesLine, Header, PatternLine, Trailer};
+use crate::json::write_json_line;
 use crate::process::Call;
 use crate::store::Space;
 use crate::writer::{DumpStart, Error, ErrorKind, Result};
@@ -27,6 +27,7 @@ const ROUNDS_MAX: usize = 64;
 
 struct Dumper<'a> {
     space: &'a Space,
+    form: Form,
     output: &'a mut dyn Write,
     event_hasher: EventHasher,
     /// The patterns read so far.
@@ -51,8 +52,18 @@ impl Space {
     /// Fails with [`ErrorKind::Busy`] rather than write a deleted episode that the store cannot
     /// retract yet, for example because its disk is full.
     pub fn dump(&self, output: &mut dyn Write) -> Result<()> {
-        let (trailer, _) = write_body(self, self.call(Call::start_dump)?, false, output)?;
-        write_line(output, &trailer)?;
+        self.dump_as(Form::Plain, output)
+    }
+
+    /// Like [`Space::dump`], without the derived text that only people and scripts read.
+    #[cfg(feature = "exchange")]
+    pub(crate) fn dump_compactly(&self, output: &mut dyn Write) -> Result<()> {
+        self.dump_as(Form::Compact, output)
+    }
+
+    fn dump_as(&self, form: Form, output: &mut dyn Write) -> Result<()> {
+        let (trailer, _) = write_body(self, self.call(Call::start_dump)?, form, false, output)?;
+        write_json_line(output, &trailer)?;
         Ok(output.flush()?)
     }
 }
@@ -61,6 +72,7 @@ impl Space {
 pub fn write_body(
     space: &Space,
     start: DumpStart,
+    form: Form,
     is_withheld: bool,
     output: &mut dyn Write,
 ) -> Result<(Trailer, BTreeSet<ReplicaId>)> {
@@ -72,10 +84,11 @@ pub fn write_body(
         space: space.name().to_owned(),
         withheld: is_withheld,
     };
-    write_line(output, &header)?;
+    write_json_line(output, &header)?;
 
     let mut dumper = Dumper {
         space,
+        form,
         output,
         event_hasher: EventHasher::default(),
         digests: Arc::default(),
@@ -103,12 +116,6 @@ pub fn write_body(
         store: None,
     };
     Ok((trailer, dumper.authors))
-}
-
-pub fn write_line(output: &mut dyn Write, line: &impl Serialize) -> Result<()> {
-    let mut text = serde_json::to_vec(line).map_err(io::Error::from)?;
-    text.push(b'\n');
-    Ok(output.write_all(&text)?)
 }
 
 impl Dumper<'_> {
@@ -186,9 +193,9 @@ impl Dumper<'_> {
         let hashes = self.hashes(dots.map(|(dot, _)| dot.clone()).collect())?;
         let hashes: BTreeMap<Dot, Hash4> = hashes.into_iter().collect();
         for state in states {
-            let line = PatternLine::new(&state, &hashes);
+            let line = PatternLine::new(&state, &hashes, self.form);
             self.event_hasher.add_pattern(&line);
-            write_line(self.output, &line)?;
+            write_json_line(self.output, &line)?;
         }
         self.dots.extend(hashes.into_keys());
         Ok(())
@@ -232,6 +239,6 @@ impl Dumper<'_> {
             hashes,
         };
         self.event_hasher.add_hashes(&line);
-        write_line(self.output, &line)
+        Ok(write_json_line(self.output, &line)?)
     }
 }

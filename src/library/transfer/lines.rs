@@ -5,17 +5,18 @@
 //!
 //! ```text
 //! {"dump":1,"space":…}
-//! {"pattern":…,"label":…,"episodes":[…],"confidence":{…},"strength":{…},
+//! {"pattern":…,"label":…,"text":…,"episodes":[…],"confidence":{…},"strength":{…},
 //!     "events":[…],"embeddings":{…},"texts":{…}}
 //! {"actor":…,"hashes":…}
 //! {"patterns":…,"root":…,"versions":{ACTOR:EVENTS,…},"hash":…}
 //! ```
 //!
 //! The pattern line is wrapped here only for display. Its fields from `label` to `strength` are
-//! derived, for use by people and scripts. Loading reports edits to them but reads only `events`,
-//! each of which is the surviving part of one change, identified by its dot and hash. A pattern
-//! that changes during the dump gets a second line at the end that replaces the first. A line
-//! without events means that the pattern was removed.
+//! derived, for use by people and scripts, and `text` is only in a [plain](Form::Plain) dump.
+//! Loading reports edits to them but reads only `events`, each of which is the surviving part of
+//! one change, identified by its dot and hash. A pattern that changes during the dump gets a second
+//! line at the end that replaces the first. A line without events means that the pattern was
+//! removed.
 //!
 //! An actor gets a `hashes` line, with 8 hex digits per event, if some of its events appear in no
 //! pattern. The hashes detect forks, in which two processes have used the same actor. An empty
@@ -57,6 +58,15 @@ pub const EVENTS_MAX: u64 = 1 << 20;
 /// A derived number may be off by this much without an edit, because versions round differently.
 const TOLERANCE: f64 = 1e-8;
 
+/// Who reads a dump.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Form {
+    /// People and scripts, so each pattern repeats its current text.
+    Plain,
+    /// Only stores, as with a backup or a shared folder.
+    Compact,
+}
+
 /// The first line.
 #[derive(Serialize, Deserialize)]
 pub struct Header {
@@ -71,6 +81,10 @@ pub struct Header {
 pub struct PatternLine {
     pub pattern: PatternId,
     label: Option<String>,
+    /// Null for a pattern without a text, and absent in the compact form.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[allow(clippy::option_option)]
+    text: Option<Option<String>>,
     episodes: BTreeSet<String>,
     confidence: Option<Summary>,
     strength: Option<Summary>,
@@ -251,7 +265,7 @@ impl HashesLine {
 }
 
 impl PatternLine {
-    pub fn new(state: &State, hashes: &BTreeMap<Dot, Hash4>) -> Self {
+    pub fn new(state: &State, hashes: &BTreeMap<Dot, Hash4>, form: Form) -> Self {
         let mut embeddings = BTreeMap::new();
         let mut texts = BTreeMap::new();
         let mut metadata = BTreeMap::new();
@@ -279,9 +293,17 @@ impl PatternLine {
         let events = state.entries.iter().map(event).collect();
         let pattern = state.pattern.clone();
         let (label, episodes, confidence, strength) = derived_fields(&pattern, &state.entries);
+        let text = || {
+            Some(
+                texts
+                    .get(&state.entries.shown_text()?.to_string())?
+                    .to_string(),
+            )
+        };
         Self {
             pattern,
             label,
+            text: (form == Form::Plain).then(text),
             episodes,
             confidence,
             strength,
@@ -324,14 +346,23 @@ impl PatternLine {
             .contents
             .iter()
             .map(|content| content_digest(&state.pattern, content));
-        let digests: BTreeSet<Digest> = digests.collect();
-        if digests != state.entries.contents() {
+        let digests: Vec<Digest> = digests.collect();
+        if BTreeSet::from_iter(digests.iter().copied()) != state.entries.contents() {
             return Err(Invalid::Text("content", "does not match its digest".into()));
         }
 
         let (label, episodes, confidence, strength) =
             derived_fields(&state.pattern, &state.entries);
+        let has_other_text = self.text.flatten().is_some_and(|text| {
+            let shown = state.entries.shown_text();
+            let mut contents = state.contents.iter().zip(&digests);
+            !contents.any(|(content, digest)| {
+                Some(*digest) == shown
+                    && matches!(content, Content::Text(each) if each.as_str() == text)
+            })
+        });
         let is_edited = label != self.label
+            || has_other_text
             || episodes != self.episodes
             || !are_close(confidence, self.confidence)
             || !are_close(strength, self.strength);

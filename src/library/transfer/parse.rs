@@ -17,12 +17,12 @@ use consilience_crdt::replica::{Memory, Position, Replica, Stored};
 use crdts::CmRDT;
 use serde::de::IgnoredAny;
 
+use super::Loaded;
 use super::lines::{
     EVENTS_MAX, EventHasher, FORMATS, HashesLine, Header, PatternLine, Trailer, parse_hex_id,
 };
 use super::spool::Spool;
 use super::values::Values;
-use super::{Loaded, plain};
 use crate::process::Incarnations;
 use crate::tombstone::{has_engine_writes, space_of};
 use crate::writer::{Error, ErrorKind, Result};
@@ -139,11 +139,7 @@ impl Dump {
             withheld,
         }) = values.parse(header)
         else {
-            return Err(values.error(if plain::is_observation(header) {
-                "expected a dump header, found an observation (see --as-observations)"
-            } else {
-                "expected a dump header (CSV and other JSON need --as-observations)"
-            }));
+            return Err(values.error("expected the header of a dump, in UTF-8"));
         };
         if !FORMATS.contains(&dump) {
             let [first, last] = FORMATS;

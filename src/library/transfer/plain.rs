@@ -4,8 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufRead;
-use std::panic::resume_unwind;
-use std::thread;
 
 use consilience_crdt::model::codec::key;
 use consilience_crdt::model::{Change, EpisodeId, Invalid, Key, Metadata, Pattern, SpaceName};
@@ -19,7 +17,8 @@ use super::spool::Spool;
 use super::values::Values;
 use super::{Loaded, count_changed};
 use crate::json::{Episode, Time};
-use crate::store::{Observation, Space, Store, is_far_out_of_range};
+use crate::platform::threads::join;
+use crate::store::{Observation, Space, Store};
 use crate::writer::Result;
 
 /// The observations for a space are stored in one batch if they have up to this many bytes.
@@ -102,15 +101,6 @@ impl MetadataField {
     }
 }
 
-/// Returns `true` if `text` parses as an observation rather than as a line of a dump.
-pub fn is_observation(text: &[u8]) -> bool {
-    let Ok(mut line) = serde_json::from_slice::<Line>(text) else {
-        return false;
-    };
-    let mut deferred = DEFERRED.map(String::from).into();
-    line.complete(text, &mut deferred).is_ok()
-}
-
 impl Store {
     /// Imports observations from JSON objects, given one per line, pretty-printed, or in an array.
     ///
@@ -119,15 +109,16 @@ impl Store {
     ///
     /// Each object needs `pattern`, `episodes` and `confidence`, or just `pattern` and `text`. The
     /// optional fields are `last_consolidated`, `space`, `label`, `embedding`, `strength`, `text`
-    /// and `metadata`. `last_consolidated` is a timestamp such as `2026-11-01T00:00:00Z`, or Unix
-    /// time in seconds or milliseconds. `id` can replace `pattern`, and `source_episodes` can
-    /// replace `episodes`.
+    /// and `metadata`. `last_consolidated` is a timestamp such as `2026-11-01T00:00:00Z`, a date
+    /// such as `2026-11-01` for midnight in UTC, or Unix time in seconds (9 or 10 digits) or
+    /// milliseconds (13 digits). `id` can replace `pattern`, and `source_episodes` can replace
+    /// `episodes`.
     ///
     /// Other fields are ignored and listed in [`Loaded::unknown_fields`], as is `metadata` that is
     /// not a JSON object. An object above 16 KiB is an error.
     ///
     /// The ids of new patterns are normalized to Unicode NFC, so that an id with accents is the
-    /// same on every system.
+    /// same on every system. The methods of [`Space`] also find such a pattern by the id as loaded.
     pub fn load_observations(
         &self,
         input: &mut dyn BufRead,
@@ -246,15 +237,7 @@ impl Pending {
             let read_next = || spool.get_all(batch_at_start(rest, bytes));
 
             // Decode the next batch while the writer thread stores this one.
-            let (changed, next) = thread::scope(|scope| {
-                let reader = thread::Builder::new().spawn_scoped(scope, read_next);
-                let changed = space.change_all(batch);
-                let next = match reader {
-                    Ok(reader) => reader.join().unwrap_or_else(|panic| resume_unwind(panic)),
-                    Err(_) => read_next(),
-                };
-                (changed, next)
-            });
+            let (changed, next) = join(|| space.change_all(batch), read_next);
             loaded.changed += changed.map_err(|error| match stored {
                 0 => error,
                 _ => error.with(&format!(" (the first {stored} observations were stored)")),
@@ -298,25 +281,14 @@ impl Line {
     /// `deferred`. Returns the pattern's id. Fails unless the line has a text, or episodes and a
     /// confidence.
     fn complete(&mut self, text: &[u8], deferred: &mut BTreeSet<String>) -> Result<String, String> {
-        let has_pattern = self.pattern.is_some();
-        let id = match self.pattern.take() {
-            Some(id) => id,
-            None => read_id(text)?,
-        };
-        if !has_pattern {
+        let id = if let Some(id) = self.pattern.take() {
+            id
+        } else {
             deferred.remove("id");
-        }
-
-        if self.episodes.is_none() && deferred.contains("source_episodes") {
-            match read_source_episodes(text) {
-                Ok(episodes) => {
-                    self.episodes = episodes;
-                    deferred.remove("source_episodes");
-                }
-                // Such a line is complete without the field, whatever that holds.
-                Err(_) if has_pattern && self.text.is_some() => {}
-                Err(what) => return Err(what),
-            }
+            read_id(text)?
+        };
+        if self.episodes.is_none() && deferred.remove("source_episodes") {
+            self.episodes = read_source_episodes(text)?;
         }
 
         let field = match self {
@@ -338,13 +310,6 @@ impl Line {
     }
 
     fn into_observation(self, pattern: String) -> Result<Observation, String> {
-        for ratio in [self.confidence, self.strength].into_iter().flatten() {
-            if is_far_out_of_range(ratio) {
-                return Err(format!(
-                    "pattern \"{pattern}\": {ratio} is not between 0 and 1"
-                ));
-            }
-        }
         Ok(Observation {
             pattern,
             episodes: self

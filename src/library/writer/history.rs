@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use self::authors::Authors;
 use super::error::Result;
 use super::handle::Writer;
+use super::shared::View;
 use crate::storage::Detail;
 use crate::storage::SpaceReplica;
 
@@ -73,19 +74,34 @@ pub struct PastChange {
 }
 
 impl Writer {
-    /// Returns the changes of a pattern in the order in which this replica applied them, skipping
-    /// damaged records. If `include_partial` is set, the list includes the partial changes,
-    /// whose events are not in the log.
-    pub fn history(
+    /// Returns those of `ids` that any record of the log names.
+    pub fn logged(
         &self,
         space: &SpaceName,
-        id: &PatternId,
-        include_partial: bool,
-    ) -> Result<Vec<PastChange>> {
+        ids: &BTreeSet<PatternId>,
+    ) -> Result<BTreeSet<PatternId>> {
+        let mut logged = BTreeSet::new();
+        self.scan_log(space, |record| {
+            let id = match record {
+                Record::Event { event, .. } => event.pattern,
+                Record::Snapshot {
+                    state: Some(state), ..
+                }
+                | Record::Fetched(state) => state.pattern,
+                _ => return,
+            };
+            if ids.contains(&id) {
+                logged.insert(id);
+            }
+        })?;
+        Ok(logged)
+    }
+
+    /// Passes the intact records of a space to `visit`. Returns the view at whose end it stopped.
+    fn scan_log(&self, space: &SpaceName, mut visit: impl FnMut(Record)) -> Result<View> {
         let log_start = |replica: &mut SpaceReplica| Ok(replica.storage().log_start());
         let mut position = self.inspect(space, log_start)?;
         let view = self.view_with_own_writes(space)?;
-        let mut history = History::default();
         let reader = self.reader().clone();
         while position < view.end {
             let record;
@@ -104,37 +120,51 @@ impl Writer {
                 result => result?,
             };
 
-            match record {
-                Some(Record::Event { event, hash }) => history.read(id, event, hash),
-                Some(
-                    Record::Snapshot {
-                        state: Some(state), ..
-                    }
-                    | Record::Fetched(state),
-                ) if state.pattern == *id => {
-                    history.read_state(&state.entries);
-                    history.add_contents(id, state.contents);
-                }
-                Some(
-                    Record::Snapshot {
-                        state: Some(state), ..
-                    }
-                    | Record::Fetched(state),
-                ) => {
-                    history.authors.note_all(&state.entries);
-                }
-                Some(Record::Contents(pattern, contents)) if pattern == *id => {
-                    history.add_contents(id, contents);
-                }
-                Some(Record::CatchUp(_)) => {
-                    history.citing.clear();
-                    history.describing.clear();
-                }
-                _ => {}
+            if let Some(record) = record {
+                visit(record);
             }
         }
+        Ok(view)
+    }
 
-        // The index may have been replaced since `reader` was cloned.
+    /// Returns the changes of a pattern in the order in which this replica applied them, skipping
+    /// damaged records. If `include_partial` is set, the list includes the partial changes,
+    /// whose events are not in the log.
+    pub fn history(
+        &self,
+        space: &SpaceName,
+        id: &PatternId,
+        include_partial: bool,
+    ) -> Result<Vec<PastChange>> {
+        let mut history = History::default();
+        let view = self.scan_log(space, |record| match record {
+            Record::Event { event, hash } => history.read(id, event, hash),
+            Record::Snapshot {
+                state: Some(state), ..
+            }
+            | Record::Fetched(state)
+                if state.pattern == *id =>
+            {
+                history.read_state(&state.entries);
+                history.add_contents(id, state.contents);
+            }
+            Record::Snapshot {
+                state: Some(state), ..
+            }
+            | Record::Fetched(state) => {
+                history.authors.note_all(&state.entries);
+            }
+            Record::Contents(pattern, contents) if pattern == *id => {
+                history.add_contents(id, contents);
+            }
+            Record::CatchUp(_) => {
+                history.citing.clear();
+                history.describing.clear();
+            }
+            _ => {}
+        })?;
+
+        let reader = self.reader().clone();
         let key = key(space.as_str(), id);
         let read = || self.reader().pattern(view.number, &key, Detail::Entries);
         let stored = self.read(space, &view, read, move |replica| {

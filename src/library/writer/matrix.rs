@@ -4,8 +4,6 @@
 //! large blocks, and each embedding is verified and copied to its row.
 
 use std::io;
-use std::panic::resume_unwind;
-use std::thread;
 
 use consilience_crdt::model::{Content, Digest, Key, PatternId, SpaceName};
 use consilience_crdt::replica::{Excerpt, Place};
@@ -14,6 +12,7 @@ use itertools::Itertools;
 use super::error::Result;
 use super::handle::Writer;
 use super::reads::key_ranges;
+use crate::platform::threads::{THREADS, map_in_parallel};
 use crate::storage::{Detail, Reader};
 
 /// Fewer rows take less time than starting a thread.
@@ -47,11 +46,11 @@ struct Slot<'a> {
 impl Writer {
     /// Reads the embeddings with this many `dimensions`, which must not be 0, in key order.
     pub fn embeddings(&self, space: &SpaceName, dimensions: usize) -> Result<EmbeddingMatrix> {
-        let threads = thread::available_parallelism().map_or(1, usize::from);
+        let threads = *THREADS;
         let view = self.existing(space)?;
         let mut rows = self.scan(space, &view, || {
             let reader = self.reader();
-            let parts = in_parallel(key_ranges(threads), |(start, end)| {
+            let parts = map_in_parallel(key_ranges(threads).collect(), |(start, end)| {
                 locate(&reader, view.number, start, end)
             });
             parts
@@ -77,7 +76,8 @@ impl Writer {
             .collect_vec();
         slots.sort_by_cached_key(|slot| slot.row.source.map(|(_, place)| place.record));
         let share = slots.len().div_ceil(threads).max(ROWS_PER_THREAD_MIN);
-        for result in in_parallel(slots.chunks_mut(share), |slots| self.fill(space, slots)) {
+        let shares = slots.chunks_mut(share).collect();
+        for result in map_in_parallel(shares, |slots| self.fill(space, slots)) {
             result?;
         }
 
@@ -166,19 +166,4 @@ fn locate(reader: &Reader, space: u16, start: Key, end: Option<Key>) -> io::Resu
         Ok(is_inside)
     })?;
     Ok(rows)
-}
-
-/// Runs the first task on this thread, and each other task on a new one.
-fn in_parallel<T: Send, R: Send>(
-    mut tasks: impl Iterator<Item = T>,
-    run: impl Fn(T) -> R + Sync,
-) -> Vec<R> {
-    thread::scope(|scope| {
-        let first = tasks.next();
-        let others = tasks.map(|task| scope.spawn(|| run(task))).collect_vec();
-        let others = others
-            .into_iter()
-            .map(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic)));
-        first.map(&run).into_iter().chain(others).collect()
-    })
 }

@@ -398,8 +398,17 @@ impl WriterThread {
             changes.iter().enumerate(),
             |replica, (index, (change, at))| replica.write_hashed(change, digests(index), *at),
         )?;
-        self.update_tombstones(&tombstone_space, updates);
-        Ok(count)
+        let is_removal =
+            |(change, _): &(Change, u64)| matches!(change, Change::Remove(_) | Change::Retract(..));
+        match self.update_tombstones(&tombstone_space, updates) {
+            Err(error) if changes.iter().any(is_removal) => {
+                Err(error.context("cannot record the removal for engines and the trash"))
+            }
+            result => {
+                log_outdated_tombstone(result);
+                Ok(count)
+            }
+        }
     }
 
     /// See [`Writer::bring_back`].
@@ -431,25 +440,27 @@ impl WriterThread {
                 }
             });
             let updates = updates.map(|update| (update, 0)).collect();
-            self.update_tombstones(&tombstone_space, updates);
+            log_outdated_tombstone(self.update_tombstones(&tombstone_space, updates));
         }
 
         Ok(count)
     }
 
-    /// Applies tombstone updates. A rejected update is logged, and does not fail the change that
-    /// caused it.
-    fn update_tombstones(&mut self, tombstone_space: &SpaceName, updates: Vec<(Change, u64)>) {
+    /// Applies each tombstone update that is accepted, and returns the first rejection.
+    fn update_tombstones(
+        &mut self,
+        tombstone_space: &SpaceName,
+        updates: Vec<(Change, u64)>,
+    ) -> Result<()> {
+        let mut result = Ok(());
         for (update, at) in updates {
-            if let Err(error) =
-                self.write_each(tombstone_space, [update].iter(), |replica, update| {
-                    let written = replica.write(update, at);
-                    for_tombstone(replica, written)
-                })
-            {
-                tracing::warn!(%error, "cannot update a tombstone; engines may restore a removed pattern or suppress a new one");
-            }
+            let written = self.write_each(tombstone_space, [update].iter(), |replica, update| {
+                let written = replica.write(update, at);
+                for_tombstone(replica, written)
+            });
+            result = result.and(written.map(drop));
         }
+        result
     }
 
     /// Applies an update that no [`Change`] can express.
@@ -577,6 +588,13 @@ impl Source for Changed<'_> {
     fn may_have_tombstone(&self) -> bool {
         let tombstones = self.writer.replicas.get(self.tombstone_space);
         tombstones.is_some_and(|tombstones| tombstones.has(&tombstones.key(self.id)))
+    }
+}
+
+/// A write succeeds although its tombstone is outdated, because no tombstone hides a manual write.
+fn log_outdated_tombstone(result: Result<()>) {
+    if let Err(error) = result {
+        tracing::warn!(%error, "cannot update the tombstone of a pattern that was written again");
     }
 }
 

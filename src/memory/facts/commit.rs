@@ -225,7 +225,7 @@ pub fn erase_other_patterns(
     timeout: Duration,
 ) -> Result<Vec<ErasedNode>> {
     debug_assert!(ids.iter().all(|id| Kind::of_id(id).is_none()));
-    let erase = || space.erase(ids, timeout);
+    let erase = || space.erase_any(ids, timeout);
     Ok(preserving_embeddings(slice::from_ref(space), erase)?)
 }
 

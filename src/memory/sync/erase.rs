@@ -123,16 +123,29 @@ impl Memory {
     /// only the history is erased.
     ///
     /// The pin of a shared fact is only removed, so that the personal store keeps its history.
+    ///
+    /// Like [`Space::erase`], the call ends with an error if this node has no trace of an id.
     pub fn erase<P: AsRef<str>>(
         &self,
         ids: impl IntoIterator<Item = P>,
         personal: &Store,
         timeout: Duration,
     ) -> Result<Erased> {
-        let mut named = BTreeSet::new();
-        for id in ids {
-            let id = PatternId::new(id.as_ref()).map_err(consilience::Error::from)?;
-            named.insert(id.to_string());
+        let (ids, miss) = self.space().inspect().find_to_erase(ids)?;
+        let erased = self.erase_facts(ids.iter().map(ToString::to_string), personal, timeout)?;
+        miss.map_or(Ok(erased), |miss| Err(miss.into()))
+    }
+
+    /// Like [`Memory::erase`], but accepts unknown ids.
+    fn erase_facts(
+        &self,
+        ids: impl IntoIterator<Item = String>,
+        personal: &Store,
+        timeout: Duration,
+    ) -> Result<Erased> {
+        let named = BTreeSet::from_iter(ids);
+        for id in &named {
+            PatternId::new(id).map_err(consilience::Error::from)?;
         }
         let mut batch = self.batch()?;
         batch.apply(Edit::Erase {
@@ -177,6 +190,7 @@ impl Memory {
 
     /// Erases patterns of any program: with [`Memory::erase`] if there is a fact among them, and
     /// otherwise with [`Space::erase`], which spares the history of nodes that never had them.
+    /// The caller reports the ids that are unknown.
     #[doc(hidden)] // for the command line and Python
     pub fn erase_patterns(
         &self,
@@ -185,7 +199,7 @@ impl Memory {
         timeout: Duration,
     ) -> Result<Erased> {
         if ids.iter().any(|id| Kind::of_id(id).is_some()) {
-            return self.erase(ids, personal, timeout);
+            return self.erase_facts(ids, personal, timeout);
         }
         let space = self.space();
         Erased::report(space, ids, |ids| erase_other_patterns(space, ids, timeout))

@@ -56,7 +56,8 @@ pub fn open_port(
     let (end, ended) = channel();
     let address_file = AddressFile::claim(folder)?;
     let port_file = folder.join(PORT_FILE);
-    let thread = thread::spawn(move || keep_open(port, &address_file, &port_file, &ended, &report));
+    let run = move || keep_open(port, &address_file, &port_file, &ended, &report);
+    let thread = thread::Builder::new().spawn(run)?;
     Ok(OpenPort(Some((end, thread))))
 }
 

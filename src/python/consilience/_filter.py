@@ -2,13 +2,12 @@
 
 import json
 import sys
-import warnings
 from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
 _OPERATORS = {"$eq", "$ne", "$in", "$nin", "$gt", "$gte", "$lt", "$lte", "$exists"}
-_SPECIAL_KEYS = {"$and", "$or", "$not", "$observed"}
+_SPECIAL_KEYS = {"$and", "$or", "$not", "$observed", "$confidence"}
 
 
 def to_json(filter: object) -> str:
@@ -74,12 +73,10 @@ metadata_to_json = json.JSONEncoder(
 ).encode
 
 
-def warn_about_operators(metadata: Mapping[str, object]) -> None:
-    """Warn if the `metadata` argument of a query was probably meant as a filter."""
+def find_operator(metadata: Mapping[str, object]) -> str | None:
+    """Return an operator which shows that the `metadata` of a query was meant as a filter."""
     found = _SPECIAL_KEYS.intersection(metadata)
     for value in metadata.values():
         if isinstance(value, Mapping):
             found |= _OPERATORS.intersection(value)
-    if found:
-        message = f"`metadata` is compared literally: to use {min(found)}, pass it as `filter=`"
-        warnings.warn(message, stacklevel=2)
+    return min(found, default=None)

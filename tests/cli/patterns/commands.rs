@@ -32,7 +32,7 @@ fn populated_store(folder: &Path) -> std::path::PathBuf {
 fn patterns_are_written_read_and_removed() {
     let folder = tempfile::tempdir().unwrap();
     let store = populated_store(folder.path());
-    let pattern = json(&ok(&store, &["get", "walks", "--json"]));
+    let pattern = json(&ok(&store, &["get", "walks-after-rain", "--json"]));
     assert_eq!(pattern["pattern"], "walks-after-rain");
     assert_eq!(pattern["embedding"], json("[0.5,-1.0,0.25]"));
     assert_eq!(pattern["episodes"], json(r#"["ep-1","ep-2"]"#));
@@ -43,7 +43,7 @@ fn patterns_are_written_read_and_removed() {
     );
     ok(&store, &["retract", "walks-after-rain", "ep-1"]);
     assert_eq!(
-        json(&ok(&store, &["get", "walks", "--json"]))["episodes"],
+        json(&ok(&store, &["get", "walks-after-rain", "--json"]))["episodes"],
         json(r#"["ep-2"]"#)
     );
     ok(&store, &["remove", "tea-at-four"]);
@@ -339,17 +339,14 @@ fn each_problem_has_its_exit_code_and_names_the_cause() {
     drop(served);
     let good = r#"{"pattern":"p","episodes":["e"],"confidence":0.5,"last_consolidated":"2026-11-01T00:00:00Z"}"#;
     let bad = [
-        (good.replace("0.5", "1.5"), "1.5 is not between 0 and 1"),
+        (good.replace("0.5", "1.5"), "between 0 and 1, not 1.5"),
         (good.replace("0.5", "NaN"), "line 2"),
         (good.replace(r#""p""#, r#""""#), "pattern id is empty"),
         (
             good.replace(r#""e""#, &format!("\"{}\"", "e".repeat(257))),
             "episode id has 257 bytes",
         ),
-        (
-            good.replace("2026-11-01", "yesterday"),
-            "is not a time like 2026-11-01T00:00:00Z",
-        ),
+        (good.replace("2026-11-01", "yesterday"), "not a date"),
         (good.replace("confidence", "certainty"), "certainty"),
     ];
     for (line, expected) in bad {

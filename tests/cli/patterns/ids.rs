@@ -21,14 +21,20 @@ fn ids(store: &Path) -> Vec<String> {
 }
 
 #[test]
-fn an_id_prefix_is_resolved_and_reported() {
+fn an_id_prefix_is_resolved_only_for_a_person() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");
     ok(&store, &["cite", "user-42", "e", "f"]);
     ok(&store, &["cite", "metric-units", "e", "f"]);
-    assert!(stderr_of(&store, &["get", "user-4"]).contains("using \"user-42\""));
     assert_eq!(stderr_of(&store, &["get", "user-42"]), "");
-    fails(&store, 1, &["get", "user-4", "--exact"]);
+    for command in ["get", "history"] {
+        assert!(fails(&store, 1, &[command, "user-4"]).contains("(similar: user-42"));
+        #[cfg(target_os = "linux")]
+        for (option, is_resolved) in [("", true), ("--exact", false), ("--json", false)] {
+            let output = super::terminal::narrow(&store, &format!("{command} user-4 {option}"));
+            assert_eq!(!output.is_empty(), is_resolved, "{output}");
+        }
+    }
     // Removing a pattern requires its full id.
     for args in [
         &["retract", "metric", "f"][..],
@@ -47,7 +53,8 @@ fn a_repeated_removal_removes_nothing_else() {
     ok(&store, &["cite", "metric", "e"]);
     ok(&store, &["cite", "metric-units", "e"]);
     ok(&store, &["erase", "metric"]);
-    assert!(fails(&store, 1, &["erase", "metric"]).contains("similar: metric-units"));
+    ok(&store, &["erase", "metric"]);
+    assert!(fails(&store, 1, &["erase", "metri"]).contains("similar: metric-units"));
     fails(&store, 1, &["remove", "metric"]);
     assert_eq!(ids(&store), ["metric-units"]);
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::tables::load;
+use super::tables::{load, refusal};
 use crate::{fails, ok, run};
 
 fn exported(name: &str) -> String {
@@ -145,11 +145,15 @@ fn load_field(table: &str, field: &str) -> (String, Value) {
 
 /// Like [`load_field`], for a table with these cells of episodes.
 fn load_episodes(cells: &[&str]) -> (String, Value) {
+    load_field(&table_of(cells), "episodes")
+}
+
+fn table_of(cells: &[&str]) -> String {
     let mut table = String::from("pattern,episodes,confidence\n");
     for (row, cell) in cells.iter().enumerate() {
         writeln!(table, "p{row},\"{}\",0.5", cell.replace('"', "\"\"")).unwrap();
     }
-    load_field(&table, "episodes")
+    table
 }
 
 #[test]
@@ -168,19 +172,14 @@ fn a_column_keeps_all_of_its_braces_or_none() {
         assert_eq!(load_episodes(cells), (String::new(), expected), "{cells:?}");
     }
 
-    for (cells, expected) in [
-        (["{a}; {b}", "{a,c}"], json!([["a", "b"], ["a", "c"]])),
-        ([big, "{a,b}"], json!([[upper], ["a", "b"]])),
-        ([big, "{}"], json!([[upper], []])),
-    ] {
-        let (said, episodes) = load_episodes(&cells);
-        assert_eq!(episodes, expected);
-        assert!(said.contains("row 2, column episodes") && said.contains("lost its braces"));
+    for cells in [["{a}; {b}", "{a,c}"], [big, "{a,b}"], [big, "{}"]] {
+        let said = refusal(table_of(&cells));
+        assert!(said.contains("row 2, column episodes") && said.contains("braces"));
     }
 }
 
 #[test]
-fn printed_objects_are_read_as_they_were_meant_or_kept_with_a_warning() {
+fn printed_objects_are_read_as_they_were_meant_or_refused() {
     for cell in [
         "<IntegerArray>\n[1, 2]\nLength: 2, dtype: Int64",
         "<ArrowStringArray>\n['1', '2']\nLength: 2, dtype: str",
@@ -204,15 +203,16 @@ fn printed_objects_are_read_as_they_were_meant_or_kept_with_a_warning() {
         "array([''])",
         "b'abc'",
     ] {
-        let (said, episodes) = load_episodes(&["e", cell, cell]);
-        assert_eq!(episodes, json!([["e"], [cell], [cell]]));
-        let warning = format!("warning: row 3, column episodes: \"{cell}\"");
-        assert!(
-            said.contains(&warning) && said.contains("such cells: 2"),
-            "{said}"
-        );
+        let said = refusal(table_of(&["e", cell]));
+        assert!(said.contains("row 3, column episodes"), "{said}");
+        let as_list = json!([cell]).to_string();
+        if !cell.contains("E+") {
+            assert_eq!(load_episodes(&[&as_list]).1, json!([[cell]]));
+        }
     }
-    let (said, _) = load_episodes(&["<IntegerArray>\n[1, <NA>]\nLength: 2, dtype: Int64"]);
+    let said = refusal(table_of(&[
+        "<IntegerArray>\n[1, <NA>]\nLength: 2, dtype: Int64",
+    ]));
     assert!(said.contains("looks like a printed object"), "{said}");
 }
 
@@ -225,24 +225,15 @@ fn a_null_is_a_missing_text_only_with_tabs() {
         json!(["\\N"])
     );
 
-    let (said, texts) = load_field("pattern\ttext\np\t\\N\n", "text");
-    assert!(
-        texts == json!(["\\N"]) && said.contains("row 2, column text"),
-        "{said}"
-    );
+    assert!(refusal("pattern\ttext\np\t\\N\n").contains("row 2, column text"));
 }
 
 #[test]
-fn source_episodes_fail_no_row_that_has_a_text() {
-    let table = "pattern,source_episodes,source_episodes,text\np,[a,x,tea\nq,b,y,rain\n";
-    let (said, episodes) = load_field(table, "episodes");
-    assert_eq!(episodes, json!([[], ["b"]]));
-    assert!(said.contains("row 2, column source_episodes") && said.contains("skipped"));
-
-    let folder = tempfile::tempdir().unwrap();
-    let [store, file] = &["store", "file"].map(|name| folder.path().join(name));
-    fs::write(file, "pattern,source_episodes,confidence\np,[a,1\n").unwrap();
-    fails(store, 14, &["load", file.to_str().unwrap()]);
+fn invalid_source_episodes_are_refused_like_any_others() {
+    let said = refusal("pattern,source_episodes,text\np,[a,tea\n");
+    assert!(said.contains("row 2, column source_episodes"), "{said}");
+    let said = refusal(r#"{"pattern": "7", "source_episodes": [""], "text": "tea"}"#);
+    assert!(said.contains("`source_episodes`"), "{said}");
 }
 
 #[test]
@@ -287,10 +278,6 @@ fn id_and_source_episodes_count_only_without_the_usual_fields() {
         );
     }
 
-    // This loaded before the field had a meaning.
-    let invalid = r#"{"pattern": "7", "source_episodes": [""], "text": "tea"}"#;
-    assert_eq!(load(invalid)[0]["episodes"], json!([]));
-
     let folder = tempfile::tempdir().unwrap();
     let [store, file] = &["store", "file"].map(|name| folder.path().join(name));
     fs::write(
@@ -302,7 +289,7 @@ fn id_and_source_episodes_count_only_without_the_usual_fields() {
 }
 
 #[test]
-fn only_a_file_that_can_be_nothing_else_is_taken_for_observations() {
+fn a_broken_dump_and_the_output_of_a_command_are_not_taken_for_observations() {
     let folder = tempfile::tempdir().unwrap();
     let [store, other, file] = &["store", "other", "file"].map(|name| folder.path().join(name));
     let path = file.to_str().unwrap();
@@ -312,7 +299,7 @@ fn only_a_file_that_can_be_nothing_else_is_taken_for_observations() {
     ] {
         fs::write(file, content).unwrap();
         fails(store, 14, &["load", "--restore", path]);
-        assert!(fails(store, 0, &["load", path]).contains("read as observations"));
+        ok(store, &["load", path]);
     }
     ok(store, &["remember", "Owns a boat"]);
     ok(store, &["remember", "Owns a cat", "--about", "Ada"]);
@@ -339,8 +326,7 @@ fn only_a_file_that_can_be_nothing_else_is_taken_for_observations() {
     }
     for content in contents {
         fs::write(file, &content).unwrap();
-        let said = fails(other, 14, &["load", path]);
-        assert!(!said.contains("read as observations"), "{content}");
+        fails(other, 14, &["load", path]);
     }
     assert_eq!(run(other, &["ls"]).stdout, [] as [u8; 0]);
 }

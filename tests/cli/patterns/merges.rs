@@ -83,7 +83,7 @@ fn a_terminal_shows_the_weights_and_an_observation_without_effect() {
     for part in ["mean confidence", "max confidence", "0.800 with weight 2"] {
         assert!(shown.contains(part), "{shown}");
     }
-    assert!(!run(a, "get tea").contains("weight"));
+    assert!(run(a, "get tea").contains("0.800 with weight 2"));
 }
 
 #[test]

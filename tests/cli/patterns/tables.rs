@@ -108,6 +108,9 @@ fn a_doubtful_cell_is_named_and_nothing_is_loaded() {
         ("episodes", "#REF!", "formula"),
         ("last_consolidated", "2026110208", "ambiguous"),
         ("episodes", "['a'", "JSON array"),
+        ("episodes", "17.0", r#"write ["17.0"]"#),
+        ("episodes", "a, NULL", "missing value"),
+        ("space", "None", "from JSON"),
         ("metadata", "paid", "JSON object"),
         ("label", "\"open\r\nc;d;e", "quote"),
         ("label", "\"Hi\" she said", "quote"),
@@ -143,9 +146,64 @@ fn a_doubtful_cell_is_named_and_nothing_is_loaded() {
         ),
         (b"pattern,text\na,b\nc;d\n", "row 3, column text"),
         (b"name,note\na,b", "the columns pattern and text"),
+        (b"pattern,text\n17.0,b\n", "row 2, column pattern"),
+        (b"a,b\npattern,text\nz,c\n", "row 1 is above the header"),
     ] {
         let said = refusal(table);
         assert!(said.contains(cause), "{said}");
     }
     assert_eq!(run(store, &["ls"]).stdout, [] as [u8; 0]);
+}
+
+/// Loads a file that must be refused, and returns the message.
+pub fn refusal(content: impl AsRef<[u8]>) -> String {
+    let folder = tempfile::tempdir().unwrap();
+    let [store, file] = &["store", "file"].map(|name| folder.path().join(name));
+    fs::write(file, content).unwrap();
+    fails(store, 14, &["load", file.to_str().unwrap()])
+}
+
+#[test]
+fn tables_and_json_accept_the_same_times() {
+    for (time, milliseconds) in [
+        ("2026-11-02T09:00:00+01:00", Some(1_793_606_400_000_u64)),
+        ("2026-11-02", Some(1_793_577_600_000)),
+        ("1793606400.123", Some(1_793_606_400_123)),
+        ("1793606400123", Some(1_793_606_400_123)),
+        ("993606400", Some(993_606_400_000)),
+        ("1793606400000000", None),
+        ("20261102080000", None),
+        ("202611020800", None),
+        ("2026110208", None),
+        ("2026-11-02 08:00", None),
+    ] {
+        let value = serde_json::from_str(time).unwrap_or(json!(time));
+        for file in [
+            format!("pattern,text,last_consolidated\na,b,{time}\n"),
+            json!({ "pattern": "a", "text": "b", "last_consolidated": value }).to_string(),
+        ] {
+            match milliseconds {
+                Some(expected) => assert_eq!(load(&file)[0]["last_observed"], expected, "{file}"),
+                None => assert!(refusal(&file).contains(time), "{file}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn a_file_that_cannot_be_loaded_gets_its_real_cause() {
+    let without_mark = "pattern,text\na,b\n".encode_utf16();
+    let without_mark: Vec<u8> = without_mark.flat_map(u16::to_le_bytes).collect();
+    for (content, cause) in [
+        (&b"name,text\na,b\n"[..], "the columns pattern and text"),
+        (
+            b"[\n {\n  \"id\": 1,\n  \"confidence\": NaN\n }\n]",
+            "no NaN",
+        ),
+        (b"PK\x03\x04\x14\0", "save a spreadsheet as CSV"),
+        (&without_mark, "UTF-16 with a byte order mark"),
+    ] {
+        let said = refusal(content);
+        assert!(said.contains(cause) && !said.contains("dump"), "{said}");
+    }
 }

@@ -215,6 +215,12 @@ fn a_node_has_one_short_id_and_its_history_claims_no_order() {
     let peers = ok(a, &["peers"]);
     let peer = peers.lines().nth(1).unwrap().split("  ").next().unwrap();
     assert!(peer.starts_with("twin ("), "{peers}");
+    assert!(peers.contains("by gossip  by pull  by repair"), "{peers}");
+    crate::until("the write of the peer is counted", || {
+        let row = crate::json(&ok(a, &["peers", "--json"]));
+        let ways = ["gossip_events", "pull_events", "catch_up_patterns"];
+        ways.map(|way| row[way].as_u64().unwrap()) != [0; 3]
+    });
     for command in ["get", "history"] {
         crate::until(command, || ok(a, &[command, "tea"]).contains(peer));
     }

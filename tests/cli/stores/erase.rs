@@ -74,7 +74,7 @@ fn a_name_without_traces_is_not_reported_as_erased() {
     ok(&store, &["get", "door"]);
     ok(&store, &["erase", "window", "--force"]);
     ok(&store, &["erase", "door"]);
-    fails(&store, 1, &["erase", "door"]);
+    ok(&store, &["erase", "door"]);
 
     // Other nodes may not have erased the pattern yet, so the command can be repeated.
     observe(&store);
@@ -141,13 +141,23 @@ fn an_id_that_only_a_peer_has_traces_of_is_erased_there() {
     ok(a, &["compact"]);
     assert!(!contains(a, TEXT) && contains(b, TEXT));
 
-    let output = run(a, &["erase", "door"]);
-    let messages = String::from_utf8(output.stderr).unwrap();
-    assert!(
-        output.status.success() && messages.contains("warning"),
-        "{messages}"
-    );
+    assert!(fails(a, 1, &["erase", "door"]).contains("no trace of \"door\""));
     assert!(!contains(b, TEXT));
+}
+
+#[test]
+fn remove_with_erase_erases_and_a_miss_names_the_space_that_has_the_id() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = &folder.path().join("store");
+    observe(store);
+    ok(store, &["--space", "notes", "cite", "note", "ep-1"]);
+    let message = fails(store, 1, &["--space", "notes", "remove", "door", "--erase"]);
+    assert!(message.contains("--space default"), "{message}");
+
+    for _repeated in 0..2 {
+        ok(store, &["--space", "default", "remove", "door", "--erase"]);
+        assert!(!contains(store, TEXT));
+    }
 }
 
 #[test]
@@ -177,7 +187,7 @@ fn in_a_cluster_names_and_unknown_ids_of_local_spaces_are_still_refused() {
 
     ok(&store, &["--space", ".local", "cite", "note", "ep-1"]);
     fails(&store, 1, &["--space", ".local", "erase", "window"]);
-    ok(&store, &["erase", "window"]);
+    assert!(fails(&store, 1, &["erase", "window"]).contains("still carried out"));
 }
 
 #[test]

@@ -294,7 +294,7 @@ fn a_problem_in_a_file_is_reported() {
         ),
         (
             good.replace("\"2026-11-01T00:00:00Z\"", "46327").into(),
-            "since 1970",
+            "not a date",
         ),
         (format!("My observations\n{good}").into(), "line 1"),
         (format!("[{good}").into(), "unterminated JSON array"),
@@ -306,7 +306,7 @@ fn a_problem_in_a_file_is_reported() {
                 .collect(),
             "not valid UTF-8",
         ),
-        (b"PK\x03\x04".to_vec(), "ZIP"),
+        (b"PK\x03\x04".to_vec(), "unpack an archive"),
     ] {
         fs::write(&file, bytes).unwrap();
         let output = run(&store, &["load", "--as-observations", text(&file)]);

@@ -113,3 +113,17 @@ fn opening_an_exposed_store_restricts_its_entries_and_nothing_else() {
         assert_eq!([mode(&store), mode(&outside)], [directory_mode, 0o644]);
     }
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow, but part of .ci/run"]
+fn an_empty_directory_that_cannot_be_written_is_named_as_the_cause() {
+    let (_folder, store) = empty_directory(0o555);
+    let _mount = crate::mount::Mount::read_only(&store);
+    let output = crate::run(&store, &["cite", "tea", "ep-1"]);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        said.contains("cannot create a store") && said.contains("Read-only"),
+        "{said}"
+    );
+}

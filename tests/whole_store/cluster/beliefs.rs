@@ -322,7 +322,9 @@ impl Cluster {
             let server = self.nodes[node].host().tenant(TENANTS[tenant])?;
             server.erase(&id, Duration::ZERO)?;
         } else {
-            self.nodes[node].space(tenant)?.erase(ids, Duration::ZERO)?;
+            self.nodes[node]
+                .space(tenant)?
+                .erase_any(ids, Duration::ZERO)?;
         }
         self.promise(node, &[Excluded, Erased, ErasureRequested], &cited);
         self.end_revival(node, tenant, topic)

@@ -354,7 +354,7 @@ impl Cluster {
         self.begin_deletion(node, tenant, &seen)?;
         self.oracle.begin_erasure(&seen);
         let space = self.nodes[node].space(tenant)?;
-        space.erase([note_id(topic)], Duration::ZERO)?;
+        space.erase_any([note_id(topic)], Duration::ZERO)?;
         self.promise(node, &[Removed, Erased, ErasureRequested], &seen);
         // The next erasure would clean up for this one.
         if self.is_undisturbed(node) {

@@ -30,11 +30,12 @@ pub struct Load {
     files: Vec<PathBuf>,
     /// Read the files as observations in JSON, CSV or TSV, even if they could be something else
     ///
-    /// Without this option, observations are recognized by their content, except with --restore.
+    /// Without this option, a file is a dump if it starts with the header of one, or with --restore.
     /// `id` can replace `pattern`, and `source_episodes` can replace `episodes`.
     ///
-    /// A table is in UTF-8 or UTF-16, with a comma, a semicolon, a tab or | as its delimiter, and
-    /// has at most 256 MB and 1,048,576 rows. Its columns can have any order and letter case.
+    /// A file is in UTF-8, or in UTF-16 with a byte order mark. A table has a comma, a semicolon, a
+    /// tab or | as its delimiter, and at most 256 MB and 1,048,576 rows. Its columns can have any
+    /// order and letter case.
     /// Unknown columns, empty rows and a title above the header are skipped. Rows with the same
     /// pattern add up, and an empty cell sets nothing. A row that contradicts the previous ones is
     /// a further observation.
@@ -43,11 +44,12 @@ pub struct Load {
     /// list is a JSON array, or has the form in which PostgreSQL, Python, numpy or DuckDB write it.
     /// A single id in braces is a list of PostgreSQL, unless its column has an upper-case GUID in
     /// braces or several ids in braces, and no cell that is clearly such a list. An id that may be
-    /// misprinted, such as 412.0, is kept with a warning. With tabs, \N is a missing value.
+    /// misprinted, such as 412.0 or NULL, is an error: put such an episode into a JSON array,
+    /// and load such a pattern from JSON. With tabs, \N is a missing value.
     ///
-    /// A time is written like 2026-11-30T08:00:00Z, like 2026-11-30 for midnight in UTC, or as Unix
-    /// time in 10 or 13 digits. An ambiguous cell, such as 01/02/2026, a time without a zone or an
-    /// abbreviated list, is an error, and nothing of that file is loaded.
+    /// In tables and JSON, a time is written like 2026-11-30T08:00:00Z, like 2026-11-30 for midnight
+    /// in UTC, or as Unix time in 9, 10 or 13 digits. An ambiguous value, such as 01/02/2026, a time
+    /// without a zone or an abbreviated list, is an error, and nothing of that file is loaded.
     #[arg(long)]
     as_observations: bool,
     /// Restore patterns, episodes and pins that were removed after the dump was written, on all
@@ -103,10 +105,7 @@ impl<'a> Input<'a> {
         let mut input = input::open(path)?;
         let mut is_observations = options.as_observations;
         if !is_observations && !options.restore && !options.allow_secret {
-            (is_observations, input) = input::detect_observations(input);
-            if is_observations {
-                say!("{name}: this is not a dump, so it is read as observations");
-            }
+            (is_observations, input) = input::detect_observations(input).context(&name)?;
         }
 
         if is_observations {

@@ -165,12 +165,12 @@ pub fn retract(pattern: &str, episodes: &[String], confidence: bool, cli: &Cli) 
 pub struct Remove {
     /// The ids of the patterns
     #[arg(required_unless_present_any = ["all", "name"], conflicts_with = "all", value_name = "PATTERN")]
-    patterns: Vec<String>,
+    pub patterns: Vec<String>,
     /// Remove all patterns in the space given by --space, on all nodes. Bypasses the trash
     #[arg(long)]
-    all: bool,
+    pub all: bool,
     #[command(flatten)]
-    belief: WholeBelief,
+    pub belief: WholeBelief,
     /// Keep engines from storing the same meaning again, whatever evidence they find, until
     /// `removed --bring-back`. Keeps the embedding, and bypasses the trash. Also accepts patterns
     /// that are already removed
@@ -186,9 +186,9 @@ pub struct Remove {
     /// inside longer words.
     #[arg(long = "about", value_name = "NAME", conflicts_with_all = ["patterns", "all", "belief"])]
     pub name: Option<String>,
-    /// Also erase the facts from the disks of all machines. This cannot be undone, and drops the
-    /// history of all facts
-    #[arg(long, requires = "name")]
+    /// Also erase them from the disks of all machines, like `erase`. This cannot be undone, and
+    /// drops the history of everything
+    #[arg(long, conflicts_with = "forever")]
     pub erase: bool,
     /// Do not ask for confirmation with --about or --belief
     #[arg(long)]

@@ -61,7 +61,7 @@ pub fn conflicts(cli: &Cli) -> Result<()> {
             "nodes": null,
         });
         if let Some(stored) = &stored {
-            values::add_authors(&mut row, stored, &writers, cli.is_for_terminal(), cli);
+            values::add_authors(&mut row, stored, &writers, cli);
         }
         rows.push(row);
     }

@@ -13,7 +13,7 @@ use consilience_memory::{Erased, Memory};
 use itertools::Itertools;
 use serde_json::json;
 
-use super::changes::{ask_in_terminal, describe, show_wider_selection};
+use super::changes::{Remove, ask_in_terminal, describe, show_wider_selection};
 use super::ids::{self, WholeBelief};
 use super::shared_matches;
 use crate::failure::{Code, Result, ensure, require};
@@ -28,6 +28,8 @@ use crate::ui::terminal::{confirm, say};
 pub const DROPS_HISTORY: &str = "Erasing rewrites the log, which drops the history of everything.";
 /// The number of patterns that `--all` shows before it asks.
 const PREVIEW_PATTERNS: usize = 10;
+/// How long an erasure waits for the other nodes by default.
+pub const TIMEOUT_SECONDS: u64 = 60;
 
 #[derive(clap::Args)]
 pub struct Erase {
@@ -44,7 +46,7 @@ pub struct Erase {
     #[arg(long, num_args = 1.., value_name = "ID", conflicts_with_all = ["patterns", "all", "force", "belief"])]
     episode: Vec<String>,
     /// How long to wait for the other connected nodes, in seconds
-    #[arg(long, default_value_t = 60)]
+    #[arg(long, default_value_t = TIMEOUT_SECONDS)]
     timeout: u64,
     /// Accept ids that are unknown to this node, even if the store is not in a cluster or the id is
     /// an entity name or a word of a fact. Also accept a part of an engine's belief
@@ -55,6 +57,21 @@ pub struct Erase {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+}
+
+impl From<&Remove> for Erase {
+    /// Converts `remove --erase`.
+    fn from(remove: &Remove) -> Self {
+        Self {
+            patterns: remove.patterns.clone(),
+            all: remove.all,
+            episode: Vec::new(),
+            timeout: TIMEOUT_SECONDS,
+            force: false,
+            belief: remove.belief,
+            yes: remove.yes,
+        }
+    }
 }
 
 pub fn erase(options: &Erase, cli: &Cli) -> Result<()> {
@@ -156,6 +173,10 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
                     named.extend(confirmed);
                     continue;
                 }
+                for other in ids::other_spaces_with(&space, id)? {
+                    let name = quoted(other.name());
+                    say!("another space has the pattern \"{id}\": add `--space {name}`");
+                }
                 if !ids::may_have_copies(&space) {
                     return Err(failure);
                 }
@@ -193,13 +214,6 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
     {
         ask_in_terminal(&format!("{DROPS_HISTORY} Erase"), selected.len())?;
     }
-    for id in unknown.iter().filter(|_| !options.force) {
-        say!(
-            "warning: this node has no trace of the id \"{id}\" in space \"{}\", so check the \
-             spelling. Forwarding the request to the other nodes",
-            space.name()
-        );
-    }
     let found = if unknown.len() == options.patterns.len() {
         Found::Nothing
     } else {
@@ -209,7 +223,11 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
     prepare_to_erase(store)?;
     let timeout = Duration::from_secs(options.timeout);
     let erased = memory.erase_patterns(selected, &personal_store(cli, store)?, timeout)?;
-    report_erasure(store, &space, &erased, found, cli)?;
+    let reported = report_erasure(store, &space, &erased, found, cli);
+    if !options.force && !unknown.is_empty() {
+        return Err(space.inspect().no_trace_of(&unknown).into());
+    }
+    reported?;
     if options.belief.is_set() {
         space.check_deletion_complete()?;
     }

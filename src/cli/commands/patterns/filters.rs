@@ -25,6 +25,7 @@ pub struct Filters {
     ///   "$not": {...}                        this filter does not match
     ///   "$and": [{...}, {...}]               all of these filters match
     ///   "$or": [{...}, {...}]                any of these filters matches
+    ///   "$confidence": {"$gte": 0.8}         the mean confidence is in a range
     ///   "$observed": {"$gte": TIME}          the last observation is in a range,
     ///                                        with times like "2026-01-01T00:00:00Z"
     #[arg(long, value_name = "JSON", verbatim_doc_comment)]

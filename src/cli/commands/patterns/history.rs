@@ -63,7 +63,7 @@ fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &C
     let mut resolved = id.to_owned();
     if changes.is_empty() {
         // Removed patterns also have a history, so resolve the id only if the literal one has none.
-        resolved = options.exact.find(space, id)?;
+        resolved = options.exact.find(space, id, cli)?;
         changes = space.inspect().history(&resolved)?;
     }
 
@@ -77,7 +77,7 @@ fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &C
     let rows = rows.map(|(index, change)| {
         let concurrent = change.concurrent.iter().filter_map(number);
         let mut row = json!({
-            "pattern": id,
+            "pattern": resolved,
             "number": number(index),
             "time": change.at.and_then(time::timestamp),
             "replica": change.replica,

@@ -12,6 +12,7 @@ use unicode_normalization::UnicodeNormalization;
 use consilience::Membership;
 
 use crate::failure::{Code, Result, require};
+use crate::options::Cli;
 use crate::ui::output::printable;
 use crate::ui::terminal::say;
 
@@ -20,7 +21,7 @@ const SUGGESTIONS: usize = 3;
 
 #[derive(Clone, Copy, clap::Args)]
 pub struct Exact {
-    /// Match only complete ids, not prefixes
+    /// Match only complete ids. Without a terminal, or with --json, prefixes never match
     #[arg(long)]
     exact: bool,
 }
@@ -73,12 +74,14 @@ pub fn require_whole_beliefs(space: &Space, ids: &[String]) -> Result<()> {
 }
 
 impl Exact {
-    /// Resolves an id or a unique id prefix to an existing pattern. For read-only commands only.
-    pub fn find(self, space: &Space, id: &str) -> Result<String> {
+    /// Resolves an id to an existing pattern. A person who reads the output can also type a unique
+    /// prefix. For read-only commands only.
+    pub fn find(self, space: &Space, id: &str, cli: &Cli) -> Result<String> {
+        let accepts_prefix = cli.is_for_terminal() && !self.exact;
         find_or(space, id, |ids| {
             // This fails if the pattern may have been lost.
             space.get(id)?;
-            let has_prefix = |candidate: &&String| candidate.starts_with(id) && !self.exact;
+            let has_prefix = |candidate: &&String| candidate.starts_with(id) && accepts_prefix;
             match &ids.iter().filter(has_prefix).collect::<Vec<_>>()[..] {
                 [] => Err(not_found_message(space, id, ids).into()),
                 [only] => {
@@ -114,21 +117,24 @@ pub fn find_to_remove(space: &Space, id: &str) -> Result<String> {
 /// Like [`find_to_remove`], but also accepts a removed pattern that may still be on disk.
 pub fn find_to_erase(space: &Space, id: &str) -> Result<String> {
     find_or(space, id, |ids| {
-        // Repeating an erasure can only help other nodes.
-        let may_repeat = may_have_copies(space);
-        for id in [id.to_owned(), to_nfc(id)] {
-            let is_found = if may_repeat {
-                space.inspect().has_traces(&id)?
-            } else {
-                space.inspect().has_records(&id)?
-            };
-            if is_found {
+        for id in [id.to_owned(), to_nfc(id)].into_iter().dedup() {
+            if space.inspect().has_traces(&id)? {
                 return Ok(id);
             }
         }
-        let hint = ", and no trace of this id on disk. If other nodes may have it, add --force";
+        let hint = ", and no trace of it in that space. If other nodes may have it, add --force";
         Err((not_found_message(space, id, ids) + hint).into())
     })
+}
+
+/// Returns the other spaces of the store that have a pattern with this id.
+pub fn other_spaces_with(space: &Space, id: &str) -> Result<Vec<Space>> {
+    let store = space.store();
+    let mut names = store.spaces()?;
+    names.retain(|name| !name.is_internal() && *name != *space.name());
+    let others = names.iter().flat_map(|name| store.existing_space(name));
+    let has_id = |other: &Space| matches!(other.get(id), Ok(Some(_)));
+    Ok(others.filter(has_id).collect())
 }
 
 /// Whether other nodes may have a copy of the space, through the network or a shared folder.

@@ -45,8 +45,7 @@ pub fn get(patterns: &[String], exact: Exact, belief: WholeBelief, cli: &Cli) ->
     let writers = Writers::read(space.store())?;
     let show = |pattern: Pattern| {
         let mut row = row(&pattern);
-        let shows_weights = belief.is_set() || cli.is_for_terminal();
-        values::add_authors(&mut row, &pattern, &writers, shows_weights, cli);
+        values::add_authors(&mut row, &pattern, &writers, cli);
         if cli.json {
             let embedding = pattern.embedding.map(FieldValue::Embedding);
             row["embedding"] = json!(embedding.as_ref().map(value_json));
@@ -62,7 +61,7 @@ pub fn get(patterns: &[String], exact: Exact, belief: WholeBelief, cli: &Cli) ->
     };
     let mut shown = BTreeSet::new();
     for id in patterns {
-        for id in belief.all(&space, vec![exact.find(&space, id)?])? {
+        for id in belief.all(&space, vec![exact.find(&space, id, cli)?])? {
             if let Some(pattern) = space.get(&id)?
                 && (shown.insert(id) || !belief.is_set())
             {
@@ -200,7 +199,7 @@ pub fn list(list: &List, cli: &Cli) -> Result<()> {
 #[derive(clap::Args)]
 #[command(group = clap::ArgGroup::new("query").required(true))]
 pub struct Similar {
-    /// Find patterns similar to this one, given by id or id prefix
+    /// Find patterns similar to this one, given by id. In a terminal, a prefix also works
     #[arg(group = "query")]
     pattern: Option<String>,
     /// Find patterns similar to the vector in this file (comma- or space-separated numbers, or a
@@ -225,7 +224,7 @@ pub fn similar(options: &Similar, cli: &Cli) -> Result<()> {
     } else {
         let id = options
             .exact
-            .find(&space, options.pattern.as_deref().unwrap_or_default())?;
+            .find(&space, options.pattern.as_deref().unwrap_or_default(), cli)?;
         let embedding = space.get(&id)?.and_then(|pattern| pattern.embedding);
         let missing = || format!("pattern \"{id}\" has no embedding");
         (embedding.ok_or_else(missing)?, Some(id))

@@ -20,9 +20,6 @@ use crate::stores::client_memories::{command_line_memory, personal_store};
 use crate::stores::source::{open, space, warn_if_quarantined};
 use crate::ui::terminal::{Streams, confirm, confirm_if_interactive, say};
 
-/// How long to wait for the other connected nodes.
-const ERASE_TIMEOUT: Duration = Duration::from_mins(1);
-
 /// Opens the memory in the selected space, with a session that attributes changes to this machine's
 /// command line.
 fn memory(cli: &Cli, store: &Store) -> Result<Memory> {
@@ -198,7 +195,8 @@ fn erase_about(store: &Store, memory: &Memory, about: &About, yes: bool, cli: &C
 
     let ids = about.memories.iter().map(|pattern| &pattern.id);
     prepare_to_erase(store)?;
-    let erased = memory.erase(ids, &personal_store(cli, store)?, ERASE_TIMEOUT)?;
+    let timeout = Duration::from_secs(super::erase::TIMEOUT_SECONDS);
+    let erased = memory.erase(ids, &personal_store(cli, store)?, timeout)?;
     report_erasure(store, memory.space(), &erased, Found::Something, cli)
 }
 

@@ -361,6 +361,9 @@ fn show_peers(
             "address": peer.address,
             "sent": bytes(peer.traffic.sent),
             "received": bytes(peer.traffic.received),
+            "by_gossip": peer.arrivals.gossip_events,
+            "by_pull": peer.arrivals.pull_events,
+            "by_repair": peer.arrivals.catch_up_patterns,
         })
     });
     let rows = rows.chain(configured.iter().map(configured_row));
@@ -369,7 +372,8 @@ fn show_peers(
     } else {
         ""
     };
-    cli.rows(&format!("peer{zone} state address sent received"), rows)?;
+    let fields = format!("peer{zone} state address sent received by_gossip by_pull by_repair");
+    cli.rows(&fields, rows)?;
 
     for peer in &peers {
         if let Some(failure) = &peer.failure {

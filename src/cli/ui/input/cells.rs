@@ -2,18 +2,13 @@
 //!
 //! A cell that has two plausible meanings is an error. Labels and texts are taken verbatim.
 
-use consilience::{Label, Metadata, PatternId, Text};
+use consilience::{Label, Metadata, PatternId, Ratio, Text, read_time};
 use consilience_memory::support::text::preview;
 use itertools::Itertools;
 use jiff::Timestamp;
-use jiff::civil::{Date, DateTime};
 use serde_json::{Value, json};
 
 use super::lists;
-
-/// The digits of a Unix time in seconds and in milliseconds, from 2001 to 2286. Another number may
-/// count days, or be a date such as 20261102.
-const UNIX_TIME_DIGITS: [usize; 2] = [10, 13];
 
 /// A field of an observation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,11 +58,6 @@ impl Column {
         titles.iter().map(|title| Some(find(title)?.1)).collect()
     }
 
-    /// Whether `title` names this column by an alias.
-    pub fn is_alias(self, title: &str) -> bool {
-        letters(title) != letters(self.name())
-    }
-
     /// Returns the name of the field in JSON.
     pub fn name(self) -> &'static str {
         match self {
@@ -95,8 +85,8 @@ fn letters(title: &str) -> String {
 pub fn parse(column: Column, cell: &str) -> Result<Value, String> {
     let trimmed = cell.trim();
     let checked = match column {
-        Column::Space => Ok(json!(trimmed)),
-        Column::Pattern => PatternId::new(intact_id(trimmed)?).map(|id| json!(id)),
+        Column::Space => Ok(json!(plain_name(trimmed)?)),
+        Column::Pattern => PatternId::new(plain_name(intact_id(trimmed)?)?).map(|id| json!(id)),
         Column::Label => Label::new(cell).map(|label| json!(label)),
         Column::Text => Text::new(cell).map(|text| json!(text)),
         Column::Metadata => Metadata::from_json(trimmed).map(|fields| json!(fields)),
@@ -132,6 +122,43 @@ pub fn intact_id(id: &str) -> Result<&str, String> {
     }
 }
 
+/// Fails for a name that may be [misprinted](misprint). A table has no other way to write it.
+fn plain_name(name: &str) -> Result<&str, String> {
+    match misprint(name) {
+        Some(why) => Err(rejection(
+            name,
+            &format!("{why}, or load it from JSON if it is right"),
+        )),
+        None => Ok(name),
+    }
+}
+
+/// Finds what a program leaves of a value that is not the id. Returns the cause and its cure, to
+/// continue a sentence about the cell.
+pub fn misprint(id: &str) -> Option<&'static str> {
+    let call = id
+        .split_once('(')
+        .filter(|(name, _)| !name.is_empty() && !name.contains(' '));
+    let is_object = id.starts_with('<') && id.contains(" at 0x")
+        || id.contains("dtype:")
+        || id.starts_with("b'") && id.ends_with('\'')
+        || matches!(call, Some((_, rest)) if rest.starts_with('\'') || !rest.contains(')'));
+    if is_whole_float(id) {
+        Some("may be an integer that has become a float: export it as an integer")
+    } else if lists::MISSING_VALUES.contains(&id) || ["NaT", "\\N"].contains(&id) {
+        Some("may stand for a missing value: leave it out")
+    } else {
+        is_object.then_some(PRINTED)
+    }
+}
+
+pub const PRINTED: &str = "looks like a printed object: export its value";
+
+/// This is what pandas makes of integers beside a gap.
+pub fn is_whole_float(text: &str) -> bool {
+    text.contains('.') && matches!(decimal(text), Some(number) if number.fract() == 0.0)
+}
+
 /// A comma is a decimal mark here, because no number from 0 to 1 has a separator of thousands.
 fn ratio(cell: &str) -> Result<Value, String> {
     let number = match cell.strip_suffix('%') {
@@ -139,7 +166,7 @@ fn ratio(cell: &str) -> Result<Value, String> {
         None => decimal(cell),
     };
     match number {
-        Some(number @ 0.0..=1.0) => Ok(number.into()),
+        Some(number) if Ratio::new(number).is_ok() => Ok(number.into()),
         _ => Err(rejection(
             cell,
             "is not a number from 0 to 1, such as 0.8, 0,8 or 80%",
@@ -187,26 +214,7 @@ fn embedding(cell: &str) -> Result<Value, String> {
 }
 
 fn time(cell: &str) -> Result<Value, String> {
-    if cell.parse::<Timestamp>().is_ok() {
-        return Ok(cell.into());
-    }
-    let digits = cell.bytes().take_while(u8::is_ascii_digit).count();
-    // No locale puts the day between the year and the month.
-    let with_dashes = cell.replace('/', "-");
-    let why = match (decimal(cell), with_dashes.parse::<Date>()) {
-        (Some(_), _)
-            if digits == 10 && cell.starts_with("20") && cell[..8].parse::<Date>().is_ok() =>
-        {
-            "is ambiguous, because it may be a Unix time, or a date with an hour"
-        }
-        (Some(number), _) if UNIX_TIME_DIGITS.contains(&digits) => return Ok(number.into()),
-        (None, Ok(date)) if date.to_string() == with_dashes => {
-            return Ok(format!("{date}T00:00Z").into());
-        }
-        (None, _) if cell.parse::<DateTime>().is_ok() => {
-            "is ambiguous, because it has no time zone: add Z for UTC"
-        }
-        _ => "is ambiguous or not a date: write it like 2026-11-30 or 2026-11-30T08:00:00Z",
-    };
-    Err(rejection(cell, why))
+    let time = read_time(cell).map_err(|why| rejection(cell, why))?;
+    let time = Timestamp::try_from(time).map_err(|error| error.to_string())?;
+    Ok(time.to_string().into())
 }

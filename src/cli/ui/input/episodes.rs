@@ -4,13 +4,12 @@
 //! episode must not get two ids, so the whole column decides: see [`Braces`].
 
 use consilience::EpisodeId;
+use consilience_memory::support::text::preview;
 use itertools::Itertools;
+use serde_json::json;
 
-use super::cells::{decimal, intact_id, rejection};
+use super::cells::{PRINTED, decimal, intact_id, is_whole_float, misprint, rejection};
 use super::lists;
-
-/// Why an id that was kept may not be the one that was meant. Continues a sentence about the cell.
-pub type Doubt = &'static str;
 
 /// What braces around a single id mean in a column.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,10 +64,10 @@ fn is_upper_case_guid(id: &str) -> bool {
 }
 
 /// Returns the ids in a trimmed cell.
-pub fn read(cell: &str, braces: Braces) -> Result<(Vec<String>, Option<Doubt>), String> {
-    let (ids, doubt) = read_ids(cell, braces)?;
+pub fn read(cell: &str, braces: Braces) -> Result<Vec<String>, String> {
+    let ids = read_ids(cell, braces)?;
     ids.iter().try_for_each(|id| check(id))?;
-    Ok((ids, doubt))
+    Ok(ids)
 }
 
 fn check(id: &str) -> Result<(), String> {
@@ -76,75 +75,51 @@ fn check(id: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn read_ids(cell: &str, braces: Braces) -> Result<(Vec<String>, Option<Doubt>), String> {
+fn read_ids(cell: &str, braces: Braces) -> Result<Vec<String>, String> {
     let inner = cell
         .strip_prefix('{')
         .and_then(|rest| rest.strip_suffix('}'));
     let is_placeholder = inner.and_then(in_braces).is_some();
     if braces == Braces::Kept && in_braces(cell).is_some() || is_placeholder {
-        return Ok((vec![cell.into()], None));
+        return Ok(vec![cell.into()]);
     }
 
     if let Some(items) = lists::read(cell).map_err(|why| rejection(cell, why))? {
-        let doubt = match in_braces(cell) {
-            Some(id) if is_upper_case_guid(id) => Some(LOST_BRACES),
-            _ => (cell == "[object Object]").then_some(PRINTED),
+        return match in_braces(cell) {
+            Some(id) if is_upper_case_guid(id) => Err(doubt(cell, LOST_BRACES)),
+            _ if cell == "[object Object]" => Err(doubt(cell, PRINTED)),
+            _ => items.into_iter().map(listed_id).collect(),
         };
-        return Ok((items.into_iter().map(listed_id).try_collect()?, doubt));
     }
 
-    // What cannot be unwrapped into valid ids is kept, because stores already cite it in that form.
-    let printed = lists::in_printed_object(cell);
-    if let Some(Ok(Some(items))) = printed.map(lists::read)
-        && let Ok(ids) = items
-            .into_iter()
-            .map(listed_id)
-            .try_collect::<_, Vec<_>, _>()
-        && ids.iter().all(|id| check(id).is_ok())
-    {
-        return Ok((ids, None));
+    if let Some(printed) = lists::in_printed_object(cell) {
+        let Ok(Some(items)) = lists::read(printed) else {
+            return Err(doubt(cell, PRINTED));
+        };
+        return items.into_iter().map(listed_id).collect();
     }
 
-    let mut doubt = printed.map(|_| PRINTED);
-    let mut ids = separated_ids(cell)?;
-    for id in ids.iter_mut().filter(|_| printed.is_none()) {
-        let unbraced = in_braces(id).filter(|_| braces == Braces::OfList);
-        if let Some(inner) = lists::in_printed_scalar(id).filter(|inner| check(inner).is_ok()) {
-            *id = inner;
-        } else if let Some(inner) = unbraced.map(str::trim).filter(|inner| check(inner).is_ok()) {
-            *id = inner.into();
-            doubt = Some(LOST_BRACES);
+    let unwrap = |id: String| {
+        if let Some(inner) = lists::in_printed_scalar(&id) {
+            Ok(inner)
+        } else if braces == Braces::OfList && in_braces(&id).is_some() {
+            Err(doubt(&id, LOST_BRACES))
+        } else if let Some(why) = misprint(intact_id(&id)?) {
+            Err(doubt(&id, why))
+        } else {
+            Ok(id)
         }
-        doubt = doubt.or(doubt_about(id));
-    }
-    Ok((ids, doubt))
+    };
+    separated_ids(cell)?.into_iter().map(unwrap).collect()
 }
 
-const LOST_BRACES: Doubt =
-    "has lost its braces, because other cells of the column are lists in braces";
-const PRINTED: Doubt = "looks like a printed object, and was kept as it is: export a JSON array";
+const LOST_BRACES: &str =
+    "may be a list like other cells of the column, or an id with braces: remove the braces";
 
-/// Finds what a program leaves of a value that is not the id.
-pub fn doubt_about(id: &str) -> Option<Doubt> {
-    let call = id
-        .split_once('(')
-        .filter(|(name, _)| !name.is_empty() && !name.contains(' '));
-    let is_object = id.starts_with('<') && id.contains(" at 0x")
-        || id.contains("dtype:")
-        || id.starts_with("b'") && id.ends_with('\'')
-        || matches!(call, Some((_, rest)) if rest.starts_with('\'') || !rest.contains(')'));
-    if is_whole_float(id) {
-        Some("may be an integer that has become a float, and was kept as it is")
-    } else if lists::MISSING_VALUES.contains(&id) || ["NaT", "\\N"].contains(&id) {
-        Some("may stand for a missing value, and was kept as an id")
-    } else {
-        is_object.then_some(PRINTED)
-    }
-}
-
-/// This is what pandas makes of integers beside a gap.
-fn is_whole_float(text: &str) -> bool {
-    text.contains('.') && matches!(decimal(text), Some(number) if number.fract() == 0.0)
+/// Returns the error for an id that may not be the one that was meant.
+fn doubt(id: &str, why: &str) -> String {
+    let as_list = json!([preview(id)]);
+    rejection(id, &format!("{why}, or write {as_list} if it is the id"))
 }
 
 /// Fails for an item without quotes that is probably not the id.

@@ -9,7 +9,6 @@ use super::cells::Column;
 const ROWS_MAX: usize = 1 << 20;
 /// The most cells of a row, as in Excel.
 const CELLS_MAX: usize = 1 << 14;
-pub const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 pub fn is_blank(cell: &[u8]) -> bool {
     String::from_utf8_lossy(cell).trim().is_empty()
@@ -22,7 +21,6 @@ pub fn check_width(content: &[u8], delimiter: u8) -> Result<(), String> {
     // A quote opens a cell only at its start. Two in a row close it, and open it again.
     let mut is_quoted = false;
     let mut may_open = true;
-    let content = content.strip_prefix(BYTE_ORDER_MARK).unwrap_or(content);
     for (at, &byte) in content.iter().enumerate() {
         match byte {
             b'"' if is_quoted || may_open => is_quoted = !is_quoted,
@@ -135,7 +133,6 @@ pub struct Rows<'a> {
 
 impl<'a> Rows<'a> {
     pub fn new(content: &'a [u8], delimiter: u8) -> Self {
-        let content = content.strip_prefix(BYTE_ORDER_MARK).unwrap_or(content);
         let reader = ReaderBuilder::new()
             .delimiter(delimiter)
             .has_headers(false)

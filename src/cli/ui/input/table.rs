@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::cells::{self, Column};
 use super::episodes::{self, Braces};
-use super::rows::{BYTE_ORDER_MARK, Row, Rows, check_width, is_blank};
+use super::rows::{Row, Rows, check_width, is_blank};
 use crate::failure::{Code, Failure, Result, require};
 use crate::ui::terminal::say;
 
@@ -50,15 +50,8 @@ pub fn into_json(mut input: Box<dyn BufRead>) -> Result<Box<dyn BufRead>> {
     Ok(Box::new(Cursor::new(lines)))
 }
 
-/// Whether the start of a file has the header of a table of observations.
-pub fn has_header(start: &[u8]) -> bool {
-    first_token(start) != Some(b'{')
-        && find_delimiter(&start[..start.len().min(HEADER_BYTES)]).is_ok()
-}
-
 /// Returns the first byte that cannot precede the first object of a JSON file.
 fn first_token(content: &[u8]) -> Option<u8> {
-    let content = content.strip_prefix(BYTE_ORDER_MARK).unwrap_or(content);
     content
         .iter()
         .copied()
@@ -73,7 +66,8 @@ fn find_delimiter(start: &[u8]) -> Result<u8, String> {
     });
     let (_, delimiter) = headers.min().ok_or(
         "line 1: expected a JSON object, or a table with the columns pattern and text, or \
-         pattern, episodes and confidence",
+         pattern, episodes and confidence, in UTF-8 or in UTF-16 with a byte order mark: save a \
+         spreadsheet as CSV, and unpack an archive",
     )?;
     Ok(delimiter)
 }
@@ -81,8 +75,8 @@ fn find_delimiter(start: &[u8]) -> Result<u8, String> {
 fn convert(content: &[u8], delimiter: u8) -> Result<String, String> {
     let mut rows = Rows::new(content, delimiter);
     let header = read_header(&mut rows)?;
-    let mut columns = header.columns().collect_vec();
-    let mut reader = CellReader::new(&header, &mut columns, content, delimiter);
+    let columns = header.columns().collect_vec();
+    let reader = CellReader::new(&header, content, delimiter);
     let mut seen = BTreeSet::new();
     if let Some(twice) = columns
         .iter()
@@ -118,9 +112,9 @@ fn convert(content: &[u8], delimiter: u8) -> Result<String, String> {
         {
             match columns[index] {
                 Some(column) => {
-                    let place = |why: &str| row.error(&header, index, why);
-                    let cell = unpadded(cell, &header.cells[index]);
-                    reader.read(column, cell, &place, &mut new)?;
+                    unpadded(cell, &header.cells[index])
+                        .and_then(|cell| reader.read(column, cell, &mut new))
+                        .map_err(|why| row.error(&header, index, &why))?;
                 }
                 None => _ = ignored.insert(header.name(index)),
             }
@@ -141,32 +135,40 @@ fn convert(content: &[u8], delimiter: u8) -> Result<String, String> {
 
     let mut lines = String::new();
     let mut line = 1;
-    for mut observation in observations {
-        reader.complete(&mut observation, &seen)?;
+    for observation in observations {
+        observation.check_complete(&seen)?;
         lines += &"\n".repeat(observation.row - line);
         lines += &observation.to_json();
         line = observation.row;
     }
-    reader.print_warnings();
     Ok(lines)
 }
 
-/// Skips the title, and returns the header.
+/// Skips the title, and returns the header. Fails if a skipped row has the cells of an observation,
+/// as happens when a spreadsheet sorts its header along with the other rows.
 fn read_header<'a>(rows: &mut Rows<'a>) -> Result<Row<'a>, String> {
-    let mut has_table_above = false;
-    for row in rows {
-        if row.is_header() {
-            if has_table_above {
-                say!(
-                    "warning: the rows above the header in row {} were skipped",
-                    row.number
-                );
-            }
-            return Ok(row);
+    let mut above = Vec::new();
+    let header = loop {
+        match rows.next().ok_or("the header is too long")? {
+            row if row.is_header() => break row,
+            row => above.push(row),
         }
-        has_table_above |= row.cells.iter().filter(|cell| !is_blank(cell)).count() > 1;
+    };
+
+    for row in above {
+        let cells = header.columns().zip(&row.cells);
+        let filled = cells.filter_map(|(column, cell)| column.filter(|_| !is_blank(cell)));
+        let filled = filled.collect_vec();
+        let has = |column| filled.contains(&column);
+        if has(Column::Pattern) && (has(Column::Text) || has(Column::Confidence)) {
+            return Err(format!(
+                "row {} is above the header in row {}, but may be an observation: move it below \
+                 the header, or delete it",
+                row.number, header.number
+            ));
+        }
     }
-    Err("the header is too long".into())
+    Ok(header)
 }
 
 /// Drops the spaces after the delimiter, if the column's `title` shows that they are padding.
@@ -180,132 +182,51 @@ fn unpadded<'a>(cell: &'a [u8], title: &[u8]) -> Result<&'a [u8], String> {
     }
 }
 
-/// Reads the cells of one table, and collects the warnings about them.
+/// Reads the cells of one table.
 struct CellReader {
     is_tsv: bool,
     braces: Braces,
-    /// Whether the episodes are in a column that such a table may use for something else, so that
-    /// it must not fail a row that has a text.
-    are_episodes_optional: bool,
-    /// For each kind of warning, its text for the first cell, and the number of cells.
-    warnings: BTreeMap<&'static str, (String, usize)>,
 }
 
 impl CellReader {
-    /// Also removes all but the first column of optional episodes from `columns`.
-    fn new(header: &Row, columns: &mut [Option<Column>], content: &[u8], delimiter: u8) -> Self {
-        let find = |column| columns.iter().position(|each| *each == Some(column));
-        let is_alias =
-            |column: Column| find(column).is_some_and(|at| column.is_alias(&header.name(at)));
-        let are_episodes_optional = is_alias(Column::Episodes) && !is_alias(Column::Pattern);
-
+    fn new(header: &Row, content: &[u8], delimiter: u8) -> Self {
         let mut braces = Braces::ProbablyOfList;
-        if let Some(index) = find(Column::Episodes) {
+        if let Some(index) = header
+            .columns()
+            .position(|each| each == Some(Column::Episodes))
+        {
             let rows = Rows::new(content, delimiter).filter(|row| row.number > header.number);
             let cell = |row: Row| Some(String::from_utf8_lossy(row.cells.get(index)?).into_owned());
             braces = Braces::of_column(rows.filter_map(cell));
-            for column in &mut columns[index + 1..] {
-                column.take_if(|column| are_episodes_optional && *column == Column::Episodes);
-            }
         }
         Self {
             is_tsv: delimiter == b'\t',
             braces,
-            are_episodes_optional,
-            warnings: BTreeMap::new(),
         }
     }
 
-    /// Adds a cell to `observation`. `place` puts the row and the column before a message.
+    /// Adds a cell to `observation`.
     fn read(
-        &mut self,
-        column: Column,
-        cell: Result<&[u8], String>,
-        place: &dyn Fn(&str) -> String,
-        observation: &mut Observation,
-    ) -> Result<(), String> {
-        let not_text = |_| "not valid UTF-8; save the file as CSV UTF-8".into();
-        let cell = cell.and_then(|cell| str::from_utf8(cell).map_err(not_text));
-        let result = cell.and_then(|cell| {
-            if let Some(doubt) = self.set(column, cell, observation)? {
-                self.warn(doubt, || place(&cells::rejection(cell.trim(), doubt)));
-            }
-            Ok(())
-        });
-        match result {
-            Err(why) if column == Column::Episodes && self.are_episodes_optional => {
-                observation.skipped_episodes = Some(place(&why));
-                Ok(())
-            }
-            result => result.map_err(|why| place(&why)),
-        }
-    }
-
-    fn set(
         &self,
         column: Column,
-        cell: &str,
+        cell: &[u8],
         observation: &mut Observation,
-    ) -> Result<Option<episodes::Doubt>, String> {
+    ) -> Result<(), String> {
+        let cell = str::from_utf8(cell).or(Err("not valid UTF-8; save the file as CSV UTF-8"))?;
         if column == Column::Episodes {
-            let (ids, doubt) = episodes::read(cell.trim(), self.braces)?;
+            let ids = episodes::read(cell.trim(), self.braces)?;
             observation.episodes = ids.into_iter().map(Value::from).collect();
-            return Ok(doubt);
+            return Ok(());
         }
         if self.is_tsv && cell == NULL && !matches!(column, Column::Space | Column::Pattern) {
-            observation.has_null_text |= column == Column::Text;
-            return Ok(None);
+            return Ok(());
         }
 
         let value = cells::parse(column, cell)?;
         if !value.is_null() {
             observation.fields.insert(column, value.to_string());
         }
-        Ok(episodes::doubt_about(cell.trim())
-            .filter(|_| matches!(column, Column::Space | Column::Pattern)))
-    }
-
-    /// Checks that an observation has what it needs, given the `columns` of its table.
-    fn complete(
-        &mut self,
-        observation: &mut Observation,
-        columns: &BTreeSet<Column>,
-    ) -> Result<(), String> {
-        let needs_text =
-            observation.skipped_episodes.is_some() || observation.check_complete(columns).is_err();
-        if needs_text
-            && observation.has_null_text
-            && !observation.fields.contains_key(&Column::Text)
-        {
-            observation
-                .fields
-                .insert(Column::Text, json!(NULL).to_string());
-            let why = "was kept as the text, because the pattern needs one";
-            self.warn(why, || {
-                format!("row {}, column text: {NULL} {why}", observation.row)
-            });
-        }
-
-        if let Some(error) = observation.skipped_episodes.take() {
-            if !observation.fields.contains_key(&Column::Text) {
-                return Err(error);
-            }
-            self.warn("skipped", || format!("{error}. The cell was skipped"));
-        }
-        observation.check_complete(columns)
-    }
-
-    fn warn(&mut self, kind: &'static str, text: impl FnOnce() -> String) {
-        self.warnings.entry(kind).or_insert_with(|| (text(), 0)).1 += 1;
-    }
-
-    fn print_warnings(&self) {
-        for (text, count) in self.warnings.values() {
-            match count {
-                1 => say!("warning: {text}"),
-                _ => say!("warning: {text} (such cells: {count})"),
-            }
-        }
+        Ok(())
     }
 }
 
@@ -317,10 +238,6 @@ struct Observation {
     episodes: Vec<Value>,
     /// The other cells, as JSON.
     fields: BTreeMap<Column, String>,
-    /// Why a cell of optional episodes was skipped.
-    skipped_episodes: Option<String>,
-    /// Whether a cell of texts was [`NULL`].
-    has_null_text: bool,
 }
 
 impl Observation {
@@ -332,8 +249,6 @@ impl Observation {
     fn add(&mut self, other: Self) {
         self.episodes.extend(other.episodes);
         self.fields.extend(other.fields);
-        self.skipped_episodes = self.skipped_episodes.take().or(other.skipped_episodes);
-        self.has_null_text |= other.has_null_text;
     }
 
     /// Names a missing cell. An empty cell of episodes is an empty list, but the column must exist.

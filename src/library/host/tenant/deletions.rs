@@ -45,8 +45,9 @@ impl Tenant {
         timeout: Duration,
     ) -> Result<Vec<ErasedNode>> {
         self.delete(|space| {
-            let maintenance = space.store.maintenance();
-            maintenance.erase_episodes(&space.name, citable(episodes), timeout)
+            // A server names all episodes of a person, whether or not any belief cites them.
+            let (nodes, _) = space.erase_episodes(citable(episodes).collect(), timeout)?;
+            Ok(nodes)
         })
     }
 
@@ -99,9 +100,9 @@ impl Tenant {
                 Err(error)
                     if error.kind() == ErrorKind::NotFound && space.inspect().has_traces(id)? =>
                 {
-                    space.erase([id], timeout)?
+                    space.erase_any([id], timeout)?
                 }
-                patterns => space.erase(patterns?, timeout)?,
+                patterns => space.erase_any(patterns?, timeout)?,
             };
             space.check_deletion_complete()?;
             Ok(nodes)

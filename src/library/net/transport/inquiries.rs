@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use consilience_crdt::model::codec::digest;
 use consilience_crdt::model::{Digest, SpaceName};
 use consilience_crdt::replica::LossId;
-use tokio::task::spawn_blocking;
 
 use super::channel::{Channel, FRAME_TIMEOUT, Fault, Shared};
 use crate::directory::Heard;
 use crate::net::proto::wire::{BATCH_SPACES_MAX, Holding, SoughtSpace, StreamMessage};
+use crate::pool::unblock;
 use crate::writer::unknown_spaces;
 
 /// The most actors in one inquiry, which then takes less than a megabyte.
@@ -30,9 +30,7 @@ pub async fn unheard(shared: &Shared, peer: &str) -> Result<Vec<(SpaceName, Loss
         return Ok(Vec::new());
     };
 
-    // This fails only when the network is stopping.
-    let heard = spawn_blocking(move || Heard::read(&directory)).await;
-    let heard = heard.unwrap_or_default();
+    let heard = unblock(move || Heard::read(&directory)).await;
     let losses = losses.into_iter().map(|(space, loss)| (space, loss.id));
     Ok(losses
         .filter(|(space, loss)| !heard.has_peer(peer, space, loss))

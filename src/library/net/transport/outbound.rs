@@ -22,7 +22,7 @@ use libp2p_stream::{Control, OpenStreamError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
-use tokio::task::{spawn_blocking, yield_now};
+use tokio::task::yield_now;
 use tokio::time::{sleep, timeout, timeout_at};
 
 use self::batch::{Batch, Pull, Received, invalid_answer};
@@ -40,6 +40,7 @@ use crate::net::proto::wire::{
     response_size,
 };
 use crate::net::proto::{Input, OfferSender, Offered, Polled, PullResult, Tracker};
+use crate::pool::unblock;
 use crate::process::Arrivals;
 use crate::writer::Replicas;
 
@@ -332,8 +333,7 @@ impl Puller {
         if !losses.is_empty()
             && let Some(directory) = self.channel.shared.directory.clone()
         {
-            // This fails only when the network is stopping.
-            let _ = spawn_blocking(move || Heard::record(&directory, &source, &losses)).await;
+            unblock(move || Heard::record(&directory, &source, &losses)).await;
         }
     }
 

@@ -1,8 +1,8 @@
 //! Evaluates a filter on the search index, without reading patterns.
 //!
 //! The result is exact, except for values that share their ordered key with the limit of a range,
-//! and for the times of large patterns. Those documents stay candidates, and the caller checks the
-//! patterns that it returns.
+//! and for the times and confidences of large patterns. Those documents stay candidates, and the
+//! caller checks the patterns that it returns.
 
 use std::cmp::Ordering;
 use std::io;
@@ -69,6 +69,13 @@ impl Condition {
                     &OrderedKey::observed(0).prefix,
                     (start.map(time_key), end.map(time_key)),
                 )?;
+                if with_undecided {
+                    set.extend(positions(index.large()?));
+                }
+            }
+            Self::Confidence((start, end)) => {
+                let key = OrderedKey::confidence;
+                add_range(&key(0.0).prefix, (start.map(key), end.map(key)))?;
                 if with_undecided {
                     set.extend(positions(index.large()?));
                 }

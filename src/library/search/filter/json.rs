@@ -91,14 +91,15 @@ fn parse_entry(key: &str, value: &Value, depth: usize) -> Result<Filter, String>
         "$or" => parse_list().map(Filter::any),
         "$not" => Ok(!parse_object(value, depth + 1)?),
         "$observed" => parse_observed(value),
+        "$confidence" => parse_confidence(value),
         "$fields" => Metadata::new(value)
             .map(|fields| Filter::fields(&fields))
             .map_err(|error| format!("$fields: {error}")),
         _ if key.starts_with("$$") => parse_field(&Field::top_level(&key[1..]), value, depth),
         _ if key.starts_with("$.") => parse_field(&parse_path(key)?, value, depth),
         _ if key.starts_with('$') => Err(format!(
-            "unknown operator {key:?} (expected $and, $or, $not, $observed, $fields, a field \
-             name or a path like \"$.a.b\")"
+            "unknown operator {key:?} (expected $and, $or, $not, $observed, $confidence, $fields, \
+             a field name or a path like \"$.a.b\")"
         )),
         _ => parse_field(&Field::top_level(key), value, depth),
     }
@@ -168,15 +169,29 @@ fn parse_field(path: &Field, value: &Value, depth: usize) -> Result<Filter, Stri
     Ok(Filter::all(filters))
 }
 
-fn parse_observed(value: &Value) -> Result<Filter, String> {
-    let operators = value.as_object().ok_or("$observed needs an object")?;
+/// Parses the comparisons of a `key` that only has a range.
+fn parse_bounds(key: &str, value: &Value) -> Result<Bounds<Value>, String> {
+    let Some(operators) = value.as_object() else {
+        return Err(format!("{key} needs an object"));
+    };
     let mut bounds = (Bound::Unbounded, Bound::Unbounded);
     for (operator, operand) in operators {
         set_bound(&mut bounds, operator, operand, "")
-            .map_err(|reason| format!("$observed: {reason}"))?;
+            .map_err(|reason| format!("{key}: {reason}"))?;
     }
+    Ok(bounds)
+}
 
-    let bounds = convert_bounds(&bounds, |limit: &Value| {
+fn parse_confidence(value: &Value) -> Result<Filter, String> {
+    let bounds = convert_bounds(&parse_bounds("$confidence", value)?, |limit: &Value| {
+        let why = || format!("$confidence: {limit} is not a number");
+        limit.as_f64().ok_or_else(why)
+    })?;
+    Ok(Filter::confidence(bounds))
+}
+
+fn parse_observed(value: &Value) -> Result<Filter, String> {
+    let bounds = convert_bounds(&parse_bounds("$observed", value)?, |limit: &Value| {
         let time = limit.as_str().and_then(|text| text.parse().ok());
         time.ok_or_else(|| format!("{limit} is not a time like \"2026-01-01T00:00:00Z\""))
     })?;
@@ -236,6 +251,9 @@ fn to_json(condition: &Condition) -> Value {
         Condition::Observed(bounds) => {
             let to_text = |time: &Timestamp| time.to_string().into();
             json!({ "$observed": bounds_to_json(bounds, to_text) })
+        }
+        Condition::Confidence(bounds) => {
+            json!({ "$confidence": bounds_to_json(bounds, |limit| json!(limit)) })
         }
         Condition::Group(operator, conditions) => {
             let key = match operator {

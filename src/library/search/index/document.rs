@@ -41,11 +41,12 @@ impl Document {
 
         let mut episodes = Vec::new();
         if pattern.is_large() {
-            // The table of episodes already lists it. Without its time either, the document
-            // stays valid while the pattern grows.
+            // The table of episodes already lists it. Without its time and confidence either, the
+            // document stays valid while the pattern grows.
             document.add_key(keys::LARGE, &[]);
             pattern.episodes.clear();
             pattern.observed_at = None;
+            pattern.confidence = None;
         }
         for episode in &pattern.episodes {
             let episode = digest(episode.as_str().as_bytes());

@@ -134,6 +134,16 @@ impl OrderedKey {
         }
     }
 
+    /// The key of a confidence. One byte keeps the number of posting lists small.
+    pub fn confidence(mean: f64) -> Self {
+        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // The cast saturates.
+        Self {
+            prefix: vec![kind::CONFIDENCE],
+            value: vec![(mean * 255.0) as u8],
+            is_exact: false,
+        }
+    }
+
     pub fn to_bytes(&self) -> Vec<u8> {
         [&self.prefix[..], &self.value].concat()
     }
@@ -146,10 +156,18 @@ pub fn elements(value: &Value) -> &[Value] {
         .map_or(slice::from_ref(value), Vec::as_slice)
 }
 
-/// Passes the keys for the metadata and the observation time of a pattern to `visit`.
+/// Returns the mean confidence as commands show it, without the noise beyond nine digits.
+pub fn mean_confidence(pattern: &Pattern) -> Option<f64> {
+    Some((pattern.confidence?.mean * 1e9).round() / 1e9)
+}
+
+/// Passes the keys for the metadata, the confidence and the time of a pattern to `visit`.
 pub fn visit_keys(pattern: &Pattern, visit: &mut dyn FnMut(&[u8])) {
     if let Some(time) = pattern.observed_at {
         visit(&OrderedKey::observed(time).to_bytes());
+    }
+    if let Some(mean) = mean_confidence(pattern) {
+        visit(&OrderedKey::confidence(mean).to_bytes());
     }
     if let Some(metadata) = &pattern.metadata {
         visit_object(&[], &metadata.get().unwrap_or_default(), visit);

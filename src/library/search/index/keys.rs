@@ -29,11 +29,14 @@ pub mod kind {
     pub const ORDERED: u8 = 7;
     /// An observation time, mapped to a posting list.
     pub const OBSERVED: u8 = 8;
+    /// A rounded confidence, mapped to a posting list.
+    pub const CONFIDENCE: u8 = 9;
     /// Number of dimensions, mapped to embeddings: see `vectors/file.rs`.
-    pub const VECTORS: u8 = 9;
+    pub const VECTORS: u8 = 10;
 }
 
-/// The posting list of the large patterns, which are in no list of an episode or a time.
+/// The posting list of the large patterns, which are in no list of an episode, a time or a
+/// confidence.
 pub const LARGE: &[u8] = &[kind::EPISODE];
 
 pub fn number(number: u32) -> [u8; 5] {

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{Dumps, LoadMode, Unit};
 use crate::store::Space;
 use crate::transfer::erased::has_trace;
-use crate::transfer::lines::PatternLine;
+use crate::transfer::lines::{Form, PatternLine};
 use crate::writer::{Error, ErrorKind, Result};
 
 impl Dumps<'_> {
@@ -32,7 +32,8 @@ impl Dumps<'_> {
                 let mut dots = state.entries.iter().map(|(dot, _)| dot);
                 let is_new = dots.any(|dot| known.get(&dot.actor) < dot.counter);
                 if is_new || may_revive && !has_trace(&space, &state.pattern)? {
-                    let line = serde_json::to_value(PatternLine::new(&state, &dump.hashes));
+                    let line =
+                        serde_json::to_value(PatternLine::new(&state, &dump.hashes, Form::Compact));
                     visit(&line.map_err(io::Error::from).map_err(Error::from)?)?;
                 }
             }

@@ -1,9 +1,10 @@
 //! The writer jobs that remove patterns, undo a removal, and remove the copies of erased patterns.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use consilience_crdt::model::{
-    Change, Entries, Entry, PatternId, Planned, SpaceName, Stamp, Text, Versions,
+    Change, Dot, Entries, Entry, PatternId, Planned, SpaceName, Stamp, Text, Versions,
 };
 use consilience_crdt::replica::{RestoreActors, State};
 
@@ -18,7 +19,7 @@ use crate::writer::error::Result;
 use crate::writer::handle::Writer;
 use crate::writer::system::milliseconds;
 use crate::writer::thread::WriterThread;
-use crate::writer::thread::job::OWN_COMMIT;
+use crate::writer::thread::job::{JobKind, OWN_COMMIT};
 
 /// What a removal leaves in the tombstone of each pattern.
 #[derive(Clone)]
@@ -55,6 +56,29 @@ impl Writer {
         })
     }
 
+    /// Returns the entries from which each of `removals` would remove something. A pattern that
+    /// cannot be read has none.
+    pub fn removable(&self, space: SpaceName, removals: Writes) -> Result<Vec<BTreeSet<Dot>>> {
+        let kind = JobKind {
+            needs_own_commit: false,
+            is_fast_path: true,
+        };
+        self.wait(kind, move |writer| {
+            let author = writer.author;
+            let replica = writer.replica(&space)?;
+            let removable = |(removal, _): &(Change, u64)| {
+                let entries = match removal {
+                    Change::Retract(id, episodes) => replica.entries_with(id, episodes),
+                    _ => replica.entries(removal.pattern()),
+                };
+                let plan = removal.plan(removal.digests(), &entries.ok()?, author, |_| false, 0);
+                Some(plan.ok()??.removes.into_keys().collect())
+            };
+            let found = removals.iter().map(removable);
+            Ok(found.map(Option::unwrap_or_default).collect())
+        })
+    }
+
     /// Makes later removals from `space` leave tombstones.
     pub fn track_removals(&self, space: SpaceName) -> Result<()> {
         self.wait(OWN_COMMIT, move |writer| writer.track_removals(&space))
@@ -78,7 +102,7 @@ impl Writer {
                 writer.create_space(&tombstones)?;
                 updates.push((tombstone::untracked()?, 0));
             }
-            writer.update_tombstones(&tombstones, updates);
+            writer.update_tombstones(&tombstones, updates)?;
             writer.mark(&space, mark, ids.iter(), &erased)?;
             writer.tracks_removals(&space, &tombstones)
         })
@@ -180,8 +204,7 @@ impl WriterThread {
         self.check_not_fenced(space)?;
         self.create_space(&tombstones)?;
         let flag = Change::Remove(PatternId::new(UNTRACKED)?);
-        self.update_tombstones(&tombstones, vec![(flag, 0)]);
-        Ok(())
+        self.update_tombstones(&tombstones, vec![(flag, 0)])
     }
 
     fn trash(&mut self, space: &SpaceName, removals: &Writes, by: &str) -> Result<Removed> {
@@ -207,9 +230,13 @@ impl WriterThread {
             updates.extend(kept.into_iter().map(|update| (update, *at)));
         }
 
-        let count = self.write(space, removals)?;
-        self.update_tombstones(&tombstones, updates);
-        // If a tombstone has rejected the content, nothing would make these parts expire.
+        // Nothing may be removed without its undo.
+        let count = self
+            .write(space, removals)
+            .inspect_err(|_| self.roll_back())?;
+        self.update_tombstones(&tombstones, updates)
+            .inspect_err(|_| self.roll_back())?;
+        // Without kept content, nothing would make these parts expire.
         for (id, plan) in other_texts {
             let kept = readable(self.replica(&tombstones)?, id);
             if kept.as_ref().is_some_and(tombstone::keeps_text) {

@@ -2,13 +2,16 @@
 //!
 //! The web server authenticates requests and limits their number before they get here.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::extract::Request;
 use axum::http::{HeaderMap, Method};
 use axum::response::Response;
+use consilience::escape_controls;
+use http_body_util::BodyExt;
 use rmcp::transport::common::http_header::{HEADER_MCP_METHOD, HEADER_SESSION_ID};
 use rmcp::transport::streamable_http_server::session::local::LocalSessionManager;
 use rmcp::transport::{StreamableHttpServerConfig, StreamableHttpService};
@@ -55,7 +58,13 @@ impl Endpoint {
     /// Answers a request from the client at `address`.
     pub async fn handle(&self, mut request: Request, address: IpAddr) -> Response {
         request.extensions_mut().insert(ClientAddress(address));
-        self.service.handle(request).await.map(Body::new)
+        // Each frame is a whole message or event.
+        let escape = |frame: Bytes| match str::from_utf8(&frame).map(escape_controls) {
+            Ok(Cow::Owned(escaped)) => escaped.into(),
+            _ => frame,
+        };
+        let response = self.service.handle(request).await;
+        response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(escape))))
     }
 }
 

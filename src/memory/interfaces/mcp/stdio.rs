@@ -4,14 +4,14 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::{io, thread};
 
+use consilience::write_json_line;
 use rmcp::model::{ClientJsonRpcMessage, ServerJsonRpcMessage};
 use rmcp::service::ServerInitializeError;
 use rmcp::transport::Transport;
-use rmcp::transport::async_rw::AsyncRwTransport;
 use rmcp::{RoleServer, ServiceExt};
-use tokio::io::{Empty, Stdout, empty, stdout};
+use tokio::io::{AsyncWriteExt, Stdout, stdout};
 use tokio::runtime::{self, Runtime};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinHandle;
 
 use super::clients::{Clients, Opener};
@@ -58,10 +58,10 @@ async fn run(opener: Opener) -> Result<()> {
     }
 }
 
-/// Reads messages from stdin with [`lines::read`], and writes to stdout with rmcp.
+/// Reads messages from stdin with [`lines::read`], and writes them to stdout.
 struct Stdio {
     input: mpsc::Receiver<Line>,
-    output: AsyncRwTransport<RoleServer, Empty, Stdout>,
+    output: Arc<Mutex<Stdout>>,
     /// Sends the answer to an invalid request. It is a task because rmcp may cancel `receive`.
     refusal: Option<JoinHandle<io::Result<()>>>,
 }
@@ -88,7 +88,7 @@ impl Stdio {
 
         Ok(Self {
             input,
-            output: AsyncRwTransport::new(empty(), stdout()),
+            output: Arc::new(Mutex::new(stdout())),
             refusal: None,
         })
     }
@@ -101,7 +101,14 @@ impl Transport<RoleServer> for Stdio {
         &mut self,
         message: ServerJsonRpcMessage,
     ) -> impl Future<Output = io::Result<()>> + Send + 'static {
-        self.output.send(message)
+        let output = self.output.clone();
+        async move {
+            let mut line = Vec::new();
+            write_json_line(&mut line, &message)?;
+            let mut output = output.lock().await;
+            output.write_all(&line).await?;
+            output.flush().await
+        }
     }
 
     async fn receive(&mut self) -> Option<ClientJsonRpcMessage> {
@@ -120,6 +127,6 @@ impl Transport<RoleServer> for Stdio {
     }
 
     async fn close(&mut self) -> io::Result<()> {
-        self.output.close().await
+        self.output.lock().await.flush().await
     }
 }

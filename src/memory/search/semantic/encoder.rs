@@ -4,11 +4,12 @@
 //! that are embedded together.
 
 use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
+use std::process;
 use std::sync::{Arc, LazyLock, Mutex};
-use std::{process, thread};
 
+use consilience::platform::threads::join;
 use rten::{Model, ModelOptions, NodeId, OpRegistry, RunOptions, ThreadPool, Value, op_registry};
 
 use super::settings::{Cores, Pooling};
@@ -49,16 +50,10 @@ impl Encoder {
         LazyLock::force(&FIRST_PROCESS);
 
         // Every hook waits for both.
-        let (tokenizer, network) = thread::scope(|scope| {
-            let tokenizer = scope.spawn(|| Tokenizer::parse(tokenizer));
-            let network = guard(|| ModelOptions::with_ops(operators()).load_file(network));
-            (
-                tokenizer
-                    .join()
-                    .unwrap_or_else(|panic| resume_unwind(panic)),
-                network,
-            )
-        });
+        let (network, tokenizer) = join(
+            || guard(|| ModelOptions::with_ops(operators()).load_file(network)),
+            || Tokenizer::parse(tokenizer),
+        );
         let tokenizer = tokenizer.context("cannot use tokenizer.json")?;
         let network = network.context("cannot load the ONNX file")?;
 

@@ -24,7 +24,9 @@ fn an_unknown_id_keeps_the_history_and_is_not_reported_as_erased() {
     ok(b, &["wait"]);
 
     for _ in 0..2 {
-        let rows = ok(b, &["erase", "dor", "--json"]);
+        let output = crate::run(b, &["erase", "dor", "--json"]);
+        assert_eq!(output.status.code(), Some(1));
+        let rows = String::from_utf8(output.stdout).unwrap();
         assert_eq!(rows.lines().count(), 2);
         for row in rows.lines().map(json) {
             assert!(row["state"] == "checked" && row["erased"] == false, "{row}");

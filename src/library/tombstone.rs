@@ -110,7 +110,7 @@ mod verdict;
 
 pub use self::content::{
     expire, has_lost_text, keep_content, keeps_content, keeps_mean, keeps_text, kept_opinions,
-    real_embedding, real_label,
+    real_embedding, real_label, rivals,
 };
 pub use self::coverage::{CoveredPattern, Overrides, Related};
 pub use self::deleted::{ErasedHeader, Mentions, Retraction, deleted_digest, deletion_updates};

@@ -22,7 +22,9 @@
 //!    import's retraction. A corrected fact keeps its id, so the correction retires a hash of that
 //!    id instead. An import never creates a fact whose first id is retired.
 //! 3. **Stating a deleted text creates a new fact.** Its id also hashes a counter, which skips used
-//!    ids. Restating the first text of a live, corrected fact is refused.
+//!    ids. Restating what a live fact said before a correction is refused: a correction retires a
+//!    hash of the fact's id and the old [stem](crate::graph::stem). It also deletes the entity's
+//!    other facts with that stem.
 //! 4. **An import takes back what it added before it heard of a deletion.** Ids stay retired, so
 //!    machines cannot keep undoing each other's changes.
 //! 5. **A correction writes the whole fact,** including its entity and sources.

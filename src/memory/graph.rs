@@ -5,7 +5,7 @@
 //! and words that a user typed. [`provenance`] and [`import_episodes`] read their origin from
 //! episode ids, and [`deleter`] who deleted them. [`privacy`] and [`refusal`] decide what must stay
 //! out of a shared memory. [`pins`] reads the user's pins, and [`workspace`] finds the project of a
-//! directory.
+//! directory. [`stem`] tells which texts a correction applies to.
 //!
 //! Nothing here writes to a space: [`Memory`](crate::Memory) does.
 
@@ -22,6 +22,7 @@ pub mod provenance;
 pub mod record;
 pub mod refusal;
 pub mod secrets;
+pub mod stem;
 pub mod tokens;
 pub mod view;
 pub mod workspace;

@@ -2,7 +2,9 @@
 //! it.
 
 mod browser;
+mod claims;
 pub mod editing;
+mod lists;
 mod opening;
 mod patterns;
 mod shared;
@@ -135,7 +137,7 @@ fn memories_are_found_in_every_script() {
     );
     assert_eq!(
         (&all["spaces"], all["memories"].as_array().unwrap().len()),
-        (&json!(2), 10)
+        (&json!(2), 9)
     );
     assert!(
         texts(&all).contains(&"Tea House (shop)"),

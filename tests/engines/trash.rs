@@ -158,3 +158,23 @@ fn an_undo_restores_the_texts_that_two_nodes_removed_concurrently() {
     sync(&a, &b);
     assert_eq!(restore(&a).other_texts.len(), 1);
 }
+
+#[test]
+fn an_undo_restores_the_labels_and_metadata_of_all_nodes() {
+    let [a, b] = nodes();
+    for (space, name) in [(&a, "noon"), (&b, "six")] {
+        let metadata = serde_json::json!({ "at": name });
+        let pattern = Observation::new("p").label(name).metadata(metadata);
+        space.observe(pattern).unwrap();
+    }
+    sync(&a, &b);
+    let values = |pattern: consilience::Pattern| -> Vec<_> {
+        pattern.values().into_iter().map(|it| it.value).collect()
+    };
+    let before = values(a.get("p").unwrap().unwrap());
+    assert_eq!(before.len(), 4);
+
+    a.trash().put(["p"], "ada").unwrap();
+    sync(&a, &b);
+    assert_eq!(values(restore(&b)), before);
+}

@@ -103,6 +103,17 @@ def test_the_examples_of_the_package_print_what_they_claim(tmp_path, other, mode
             assert expected.removesuffix("…") in output, example
 
 
+def test_the_short_script_works_while_its_peer_is_offline(tmp_path):
+    with consilience.open(tmp_path / "peer", connect=False) as peer:
+        peer.connect(listen=LOCAL, mdns=False)
+        with consilience.open(tmp_path / "memories", connect=False) as store:
+            store.connect(listen=LOCAL, mdns=False)
+            store.join(peer.invite())
+    [example] = [example for example in examples(PYTHON_README) if "suppress" in example]
+    subprocess.run([sys.executable, "-c", example], cwd=tmp_path, check=True, timeout=60)
+    assert "green tea" in command(tmp_path / "memories", "get", "tea")
+
+
 def test_the_examples_of_the_package_pass_a_strict_type_check(tmp_path):
     for number, example in enumerate(examples(PYTHON_README)):
         (tmp_path / f"example_{number}.py").write_text(example, encoding="utf-8")

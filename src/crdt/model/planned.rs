@@ -8,6 +8,7 @@ use super::entries::Entries;
 use super::event::{Entry, Parts};
 use super::ids::{Digest, Dot, EpisodeId, PatternId, ReplicaId, Text};
 use super::opinion::Opinion;
+use super::pattern::value::FieldValue;
 
 /// The writes and removals needed to carry out a [`Change`](super::Change).
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -67,31 +68,42 @@ impl Planned {
         Self::removing(removes)
     }
 
-    /// Plans one event for each of `texts`. They replace nothing, so readers see a conflict. They
-    /// rank in the given order, after a text that was written manually with the stamp `shown`.
-    pub fn other_texts(pattern: &PatternId, texts: &[Text], shown: Stamp) -> Vec<Self> {
-        let plan = |(text, rank): (&Text, u64)| {
-            let content = Content::Text(text.clone());
+    /// Plans one event for each label, text and metadata object among `values`. They replace
+    /// nothing, so readers see them as concurrent. They rank in the given order, after a
+    /// description that was written manually with the stamp `shown`.
+    pub fn rivals(pattern: &PatternId, values: Vec<FieldValue>, shown: Stamp) -> Vec<Self> {
+        let plan = |(value, rank): (FieldValue, u64)| {
             let at = shown.at.saturating_sub(rank);
-            let description = Description {
+            let mut description = Description {
                 weight: 1,
                 stamp: Some(Stamp { at, ..shown }),
-                text: Some(content_digest(pattern, &content)),
                 ..Description::default()
             };
-            Self {
+            let mut contents = Vec::new();
+            let mut store = |content| {
+                let digest = content_digest(pattern, &content);
+                contents.push(content);
+                Some(digest)
+            };
+            match value {
+                FieldValue::Label(label) => description.label = Some(label),
+                FieldValue::Text(text) => description.text = store(Content::Text(text)),
+                FieldValue::Metadata(it) => description.metadata = store(Content::Metadata(it)),
+                _ => return None,
+            }
+            Some(Self {
                 writes: Entry {
                     description: Some(Box::new(description)),
                     ..Entry::default()
                 },
                 removes: BTreeMap::new(),
-                contents: vec![content],
-            }
+                contents,
+            })
         };
-        texts.iter().zip(1..).map(plan).collect()
+        values.into_iter().zip(1..).filter_map(plan).collect()
     }
 
-    /// Like [`Planned::other_texts`], and removes the texts in `entries`. Plans nothing if there
+    /// Plans `texts` as [rivals](Planned::rivals), and removes the texts in `entries`. Plans nothing if there
     /// are none.
     pub fn replace_texts(
         pattern: &PatternId,
@@ -102,7 +114,8 @@ impl Planned {
         if !entries.has_text() {
             return Vec::new();
         }
-        let mut plans = Self::other_texts(pattern, texts, now);
+        let texts = texts.iter().cloned().map(FieldValue::Text).collect();
+        let mut plans = Self::rivals(pattern, texts, now);
         if let Some(first) = plans.first_mut() {
             first.removes = parts_of(
                 entries,

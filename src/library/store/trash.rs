@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use consilience_crdt::model::{
-    Actor, Change, DescriptionParts, Dot, EPISODES_MAX, Entries, EpisodeId, Label, Pattern,
-    PatternId, Planned, Stamp, Text, drop_excess_episodes, system_time,
+    Actor, Change, DescriptionParts, Dot, EPISODES_MAX, Entries, EpisodeId, FieldValue, Label,
+    Pattern, PatternId, Planned, Stamp, drop_excess_episodes, system_time,
 };
 use consilience_crdt::replica::State;
 use itertools::Itertools;
@@ -19,7 +19,8 @@ use super::space::Space;
 use crate::platform::environment;
 use crate::process::Call;
 use crate::tombstone::{
-    Tombstone, TombstoneIndex, has_lost_text, keeps_content, keeps_mean, real_embedding, real_label,
+    Tombstone, TombstoneIndex, has_lost_text, keeps_content, keeps_mean, real_embedding,
+    real_label, rivals,
 };
 use crate::writer::{Error, ErrorKind, Result, milliseconds};
 
@@ -405,7 +406,8 @@ impl Trash<'_> {
     /// node's confidence returns as it was. Text that was deleted more than 90 days ago is never
     /// restored, and neither is an engine's pattern whose episodes have all been deleted.
     ///
-    /// If nodes had written conflicting texts, all of them are restored, and are in conflict again.
+    /// If nodes had written different labels, texts or metadata, all of them are restored. Of similar
+    /// embeddings, their mean is.
     pub fn restore(&self, pattern: impl AsRef<str>) -> Result<bool> {
         let id = self.space.stored_id(pattern.as_ref())?;
         let Some((record, pattern)) = self.restorable_tombstone(&id)? else {
@@ -434,15 +436,17 @@ impl Trash<'_> {
         let mut states = Vec::new();
         for (record, tombstone) in removal {
             let restored = self.restoration(&record, &tombstone)?;
-            let mut other_texts = &tombstone.other_texts[..];
-            if restored.text.is_none() {
-                other_texts = &[];
-            }
+            let mut rivals = rivals(&tombstone);
+            rivals.retain(|rival| match rival {
+                FieldValue::Label(_) => restored.label.is_some() && record.kept.is_some(),
+                FieldValue::Text(_) => restored.text.is_some(),
+                _ => restored.metadata.is_some(),
+            });
             let manual_parts = record.manual_parts.filter(|_| restored.is_described());
-            if other_texts.is_empty() && manual_parts.is_none() {
+            if rivals.is_empty() && manual_parts.is_none() {
                 observations.push(restored);
             } else {
-                states.push(self.as_state(restored, other_texts, manual_parts)?);
+                states.push(self.as_state(restored, rivals, manual_parts)?);
             }
         }
         let changes = self.space.changes_for(&mut observations.into_iter())?;
@@ -511,11 +515,11 @@ impl Trash<'_> {
     }
 
     /// Returns `restored` as a state, which is restored like a backup. An observation could not keep
-    /// the `other_texts` in conflict, nor leave all but the `manual_parts` to engines.
+    /// the `rivals` of its values, nor leave all but the `manual_parts` to engines.
     fn as_state(
         &self,
         restored: Observation,
-        other_texts: &[Text],
+        rivals: Vec<FieldValue>,
         manual_parts: Option<DescriptionParts>,
     ) -> Result<State> {
         let mut restored = restored.validate()?;
@@ -540,7 +544,7 @@ impl Trash<'_> {
             at,
         )?;
         let stamp = Stamp { at, by };
-        let others = Planned::other_texts(&id, other_texts, stamp);
+        let others = Planned::rivals(&id, rivals, stamp);
 
         let manual_parts = manual_parts.unwrap_or(DescriptionParts::ALL);
         let mut entries = Vec::new();

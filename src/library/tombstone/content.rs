@@ -1,5 +1,5 @@
 //! The content that a tombstone holds: the embedding of the removed pattern and, after
-//! [`Trash::put`](crate::Trash::put), its label, texts, metadata and each node's opinion.
+//! [`Trash::put`](crate::Trash::put), its labels, texts, metadata and each node's opinion.
 //!
 //! The kept content lasts until the pattern is written again, or until it expires after 90 days.
 //!
@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use consilience_crdt::model::{
-    Change, DescriptionParts, Embedding, Entries, EpisodeId, Invalid, Label, NewDescription,
-    Observation, Pattern, PatternId, Planned,
+    Change, DescriptionParts, Embedding, Entries, EpisodeId, FieldValue, Invalid, Label,
+    NewDescription, Observation, Pattern, PatternId, Planned, WrittenValue,
 };
 
 use super::marker::{Family, KEPT_PREFIX, Marker, to_episodes};
@@ -56,6 +56,26 @@ pub fn real_label(tombstone: &Pattern) -> Option<&Label> {
         .filter(|label| **label != PLACEHOLDER_LABEL || has_marker(tombstone, Marker::KeptLabel))
 }
 
+/// Returns the labels, texts and metadata of a pattern or tombstone that compete with those that it
+/// shows.
+pub fn rivals(pattern: &Pattern) -> Vec<FieldValue> {
+    let mut rivals = Vec::new();
+    for WrittenValue { value, .. } in pattern.values() {
+        let is_rival = match &value {
+            FieldValue::Label(label) => {
+                Some(label) != pattern.label.as_ref() && *label != PLACEHOLDER_LABEL
+            }
+            FieldValue::Text(text) => Some(text) != pattern.text.as_ref(),
+            FieldValue::Metadata(fields) => Some(fields) != pattern.metadata.as_ref(),
+            _ => false,
+        };
+        if is_rival && !rivals.contains(&value) {
+            rivals.push(value);
+        }
+    }
+    rivals
+}
+
 /// The embedding of the removed pattern. The tombstone of a kept pattern that had none can still
 /// hold one from an earlier removal.
 pub fn real_embedding(tombstone: &Pattern) -> Option<&Vec<f32>> {
@@ -79,8 +99,7 @@ pub fn has_lost_text(stored: &Pattern, tombstone: &Pattern, now: u64) -> bool {
 }
 
 /// Returns the tombstone updates that keep the content of a pattern, along with when and by whom it
-/// was removed. `tombstone` is read before the removal. The caller adds the conflicting texts with
-/// [`Planned::other_texts`], and the opinions.
+/// was removed. `tombstone` is read before the removal. The caller adds the [`rivals`], and the opinions.
 pub fn keep_content(
     mut pattern: Pattern,
     tombstone: Option<&Pattern>,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use self::removals::Removals;
 pub(super) use self::removals::has_outlived;
 use self::statements::Statements;
-pub use self::statements::{Applied, Secrets};
+pub use self::statements::{Applied, HOW_TO_CORRECT, Secrets};
 use super::commit::{Committed, Plan, Retraction};
 use super::edit::Edit;
 use super::resolve::Resolver;

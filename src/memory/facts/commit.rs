@@ -28,6 +28,9 @@ pub struct Plan {
     /// Whether the store has to start keeping tombstones, so that an id counts as used even after
     /// another program has removed its pattern.
     pub needs_tombstones: bool,
+    /// The facts that repeat what a correction replaces, by id, each with its text. They go first,
+    /// because only the uncorrected fact leads to them.
+    pub outdated: BTreeMap<String, (String, Deletions)>,
     /// The ids to retire for corrections and erasures.
     pub retired: BTreeSet<String>,
     /// The patterns to take out of the trash.
@@ -37,8 +40,7 @@ pub struct Plan {
     /// Each with the personal store.
     pub pins: Vec<(Store, PinChange)>,
     pub retractions: Vec<Retraction>,
-    /// The patterns to move to the trash, each with the ids to retire first.
-    pub deleted: BTreeMap<String, Vec<String>>,
+    pub deleted: Deletions,
     /// The personal store, and the ids of the pins to erase from it.
     pub erased_pins: Option<(Store, Vec<String>)>,
     pub erasure: Option<Erasure>,
@@ -46,6 +48,9 @@ pub struct Plan {
     pub space_erasure: Option<Duration>,
     pub warnings: Vec<String>,
 }
+
+/// The patterns to move to the trash, each with the ids to retire first.
+type Deletions = BTreeMap<String, Vec<String>>;
 
 /// The fields to write to one pattern. The others stay as they are.
 #[derive(Default)]
@@ -85,7 +90,8 @@ pub struct Erasure {
 /// The result of a commit.
 #[derive(Default)]
 pub struct Committed {
-    /// A message for each fact that was skipped, has lost its pin or appears to contain a secret.
+    /// A message for each fact that was skipped or outdated, has lost its pin or appears to
+    /// contain a secret.
     pub warnings: Vec<String>,
     /// The number of patterns that deletions have moved to the trash.
     pub deleted: usize,
@@ -98,13 +104,23 @@ impl Plan {
     pub fn commit(mut self, space: &Space, deleter: &str) -> Result<Committed> {
         // One item of a request can state the text that another one replaces.
         self.deleted.retain(|id, _| !self.writes.contains_key(id));
-        if !self.deleted.is_empty() || self.needs_tombstones {
+        self.outdated
+            .retain(|id, _| !self.writes.contains_key(id) && !self.deleted.contains_key(id));
+        if !self.deleted.is_empty() || !self.outdated.is_empty() || self.needs_tombstones {
             space.trash().create()?;
         }
         let mut committed = Committed {
             warnings: self.warnings,
             ..Committed::default()
         };
+
+        for (text, deletions) in self.outdated.values() {
+            delete(space, deletions, deleter)?;
+            committed.warnings.push(format!(
+                "\"{text}\" was deleted too, because it repeats the corrected text. If it still \
+                 holds, restore it from the deleted facts"
+            ));
+        }
 
         retire(space, self.retired.iter().collect())?;
         for id in &self.restored {
@@ -129,11 +145,7 @@ impl Plan {
         }
         retract(space, &self.retractions)?;
 
-        retire(space, self.deleted.values().flatten().collect())?;
-        if !self.deleted.is_empty() {
-            step("delete");
-            committed.deleted = space.trash().put(self.deleted.keys(), deleter)?;
-        }
+        committed.deleted = delete(space, &self.deleted, deleter)?;
         if let Some((personal, pins)) = self.erased_pins {
             erase_pins(space, &personal, &pins)?;
         }
@@ -249,6 +261,16 @@ fn erase_pins(space: &Space, personal: &Store, pins: &[String]) -> Result<()> {
         )?;
     }
     Ok(())
+}
+
+/// Returns the number of patterns that have moved to the trash.
+fn delete(space: &Space, deletions: &Deletions, deleter: &str) -> Result<usize> {
+    if deletions.is_empty() {
+        return Ok(0);
+    }
+    retire(space, deletions.values().flatten().collect())?;
+    step("delete");
+    Ok(space.trash().put(deletions.keys(), deleter)?)
 }
 
 fn retire(space: &Space, ids: Vec<&String>) -> Result<()> {

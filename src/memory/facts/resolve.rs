@@ -3,22 +3,23 @@
 
 use std::sync::Arc;
 
-use consilience::{ErrorKind, Pattern, Retired, Space};
+use consilience::{ErrorKind, Pattern, PatternId, Retired, Space};
 
 use crate::error::Result;
 use crate::graph::deleter::Deleter;
 use crate::graph::group::fact_key;
-use crate::graph::ids::nth_observation_id;
+use crate::graph::ids::{entity_id, nth_observation_id, stem_id, succession_id};
 use crate::graph::import_episodes::{is_edited, is_restored_episode};
 use crate::graph::pattern::{self, entity_name, is_memory, sort_key};
-use crate::graph::view::GraphView;
+use crate::graph::stem::stem;
+use crate::graph::view::{EntityView, GraphView};
 use crate::support::store::default_if;
 
 /// The result of [`Resolver::resolve`].
 pub enum Resolution {
     /// The patterns of the fact, oldest first. Never empty.
     Live(Vec<Pattern>),
-    /// The fact that was created with the text, and has another one now.
+    /// The fact that had the text, or one with its [stem](stem()), before a correction.
     Corrected(Box<Pattern>),
     /// No live fact has the text.
     Absent {
@@ -94,6 +95,9 @@ impl Resolver {
             }
         }
 
+        if corrected.is_none() {
+            corrected = self.replacement(entity, &stem(text))?;
+        }
         Ok(match corrected {
             Some(holder) => Resolution::Corrected(holder.into()),
             None if is_deleted => Resolution::Absent {
@@ -105,6 +109,60 @@ impl Resolver {
                 fresh_id,
             },
         })
+    }
+
+    /// Returns whether a correction of `fact` has replaced `old`, which is a stem, and no later
+    /// one has brought it back.
+    pub fn has_replaced(&self, fact: &Pattern, old: &str) -> Result<bool> {
+        Ok(stem(pattern::text(fact)) != old && self.is_retired(&stem_id(fact.id.as_str(), old))?)
+    }
+
+    /// Returns the live fact that corrections have put in the place of the stem `old`.
+    fn replacement(&self, entity: &str, old: &str) -> Result<Option<Pattern>> {
+        // For nearly all texts, this is the only read.
+        if !self.is_retired(&stem_id(&entity_id(entity), old))? {
+            return Ok(None);
+        }
+
+        let facts = self.view.entities.get(entity).into_iter();
+        let live = facts.flat_map(EntityView::patterns).map(|fact| &fact.id);
+        let trash = self.space.readable().trash().list()?;
+        let deleted = trash.iter().map(|deletion| &deletion.pattern);
+        let deleted = deleted.filter(|fact| entity_name(fact) == entity);
+        let mut unseen: Vec<&str> = live
+            .chain(deleted.map(|fact| &fact.id))
+            .map(PatternId::as_str)
+            .collect();
+
+        // A holder may since have been merged into another fact, and that one too.
+        let mut holders = self.take_retired(&mut unseen, |id| stem_id(id, old))?;
+        while let Some(holder) = holders.pop() {
+            match self.read(holder)? {
+                Some(fact) if stem(pattern::text(&fact)) != old => return Ok(Some(fact)),
+                Some(_) => {}
+                None => {
+                    holders.extend(self.take_retired(&mut unseen, |id| succession_id(holder, id))?);
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Removes and returns the `ids` whose `marker` is retired.
+    fn take_retired<'a>(
+        &self,
+        ids: &mut Vec<&'a str>,
+        marker: impl Fn(&str) -> String,
+    ) -> Result<Vec<&'a str>> {
+        let mut taken = Vec::new();
+        for id in std::mem::take(ids) {
+            if self.is_retired(&marker(id))? {
+                taken.push(id);
+            } else {
+                ids.push(id);
+            }
+        }
+        Ok(taken)
     }
 
     /// Returns the ids that facts with this entity and text were created with, and the next one.

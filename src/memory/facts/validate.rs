@@ -29,8 +29,8 @@ fn check_name(field: &str, name: &str) -> Result<()> {
 
 /// Validates the text of an observation: not empty, within the size limit, and without NUL.
 pub fn check_text(text: &str) -> Result<()> {
-    ensure(!text.is_empty(), "the observation is empty")?;
-    check_length("the observation", text, Text::MAX)
+    ensure(!text.is_empty(), "the text is empty")?;
+    check_length("the text", text, Text::MAX)
 }
 
 fn check_length(field: &str, text: &str, max: usize) -> Result<()> {

@@ -46,3 +46,14 @@ pub fn line_id(scope: &str, text: &str) -> String {
 pub fn correction_id(id: &str) -> String {
     line_id("correction", id)
 }
+
+/// Returns the id that a correction retires for a [stem](super::stem) that it replaces. `scope` is
+/// the id of the fact that now stands in its place, or that of the entity.
+pub fn stem_id(scope: &str, stem: &str) -> String {
+    line_id(&format!("stem {scope}"), stem)
+}
+
+/// Returns the id that is retired when a correction merges the fact `old` into the fact `new`.
+pub fn succession_id(old: &str, new: &str) -> String {
+    line_id(&format!("successor {old}"), new)
+}

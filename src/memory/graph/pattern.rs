@@ -9,7 +9,7 @@ use std::fmt;
 use consilience::{EpisodeId, Pattern, PatternId};
 use serde::{Deserialize, Serialize};
 
-use super::record::{CORRECTION, Record};
+use super::record::{CORRECTION, MERGED, Record};
 use crate::support::time::timestamp;
 
 /// The length of an episode timestamp such as `2026-12-20T08:00:00.000000Z`.
@@ -152,7 +152,12 @@ pub fn searchable_text(pattern: &Pattern) -> String {
 pub fn parse_episode_id(episode: &EpisodeId) -> (&str, Option<&str>) {
     let parts = Record::split(episode.as_str()).1.rsplit_once('/');
     match parts.filter(|(_, time)| time.len() == TIMESTAMP_LEN && time.ends_with('Z')) {
-        Some((session, time)) => (session.trim_end_matches(CORRECTION), Some(time)),
+        Some((session, time)) => (
+            session
+                .trim_end_matches(CORRECTION)
+                .trim_end_matches(MERGED),
+            Some(time),
+        ),
         None => (episode.as_str(), None),
     }
 }

@@ -17,6 +17,8 @@ use jiff::civil::Date;
 
 /// Follows the session name in the id of an episode that corrected a fact.
 pub const CORRECTION: &str = " (correction)";
+/// Follows it if the correction has merged another fact into this one, whose text stays.
+pub const MERGED: &str = " (merged)";
 /// Precedes the id of a project in the command that moves its facts.
 pub const REMOTE_SELECTOR: &str = "remote:";
 const START: &str = "[project=";
@@ -155,6 +157,21 @@ pub fn places_or_unknown(pattern: &Pattern) -> Vec<Place> {
 pub fn is_correction(episode: &EpisodeId) -> bool {
     let session = episode.as_str().rsplit_once('/');
     session.is_some_and(|(session, _)| session.ends_with(CORRECTION))
+}
+
+/// Returns whether `episode` only records that another fact was corrected to this one's text.
+pub fn is_merged(episode: &EpisodeId) -> bool {
+    let session = episode.as_str().rsplit_once('/');
+    session.is_some_and(|(session, _)| session.ends_with(MERGED))
+}
+
+/// Marks the episode of a statement for [`is_merged`], if an id has room for that.
+pub fn mark_merged(episode: &mut String) {
+    if let Some(end) = episode.rfind('/')
+        && episode.len() + MERGED.len() <= EpisodeId::MAX
+    {
+        episode.insert_str(end, MERGED);
+    }
 }
 
 /// Returns the distinct records that decide where a fact holds: those since the last assignment.

@@ -184,6 +184,13 @@ impl Workspace {
         }
     }
 
+    /// Returns the names of the working directory and of its repository, without those of the
+    /// directories above them.
+    pub fn own_names(&self) -> impl Iterator<Item = Key> {
+        let directory = self.directories.first().and_then(|it| directory_key(it));
+        self.repository_names().chain(directory)
+    }
+
     /// Returns the names under which the project may be known.
     pub fn keys(&self) -> impl Iterator<Item = Key> {
         let directories = self.directories.iter();

@@ -12,8 +12,8 @@ use crate::support::store::{default_if_offline, saved_peers};
 use crate::sync::backup::recorded_names;
 use crate::sync::sharing::Membership;
 
-/// The digits of a replica id that follow an ambiguous name, if the replica is no peer. Named
-/// replicas share their first ones.
+/// The digits of a replica id that stand for it if it is no peer. Named replicas share their first
+/// ones.
 const SHORT_ID_DIGITS: usize = 6;
 
 /// The names of the replicas that have written to a store.
@@ -82,24 +82,36 @@ impl Writers {
         replica == Some(&self.own_replica)
     }
 
-    /// Describes the author of a change for people. A short id tells it from other replicas with
-    /// the same name.
+    /// Describes the author of a change for people: as "this node", or by its
+    /// [`short_name`](Self::short_name).
     pub fn describe(&self, replica: Option<&str>) -> String {
-        let is_own = self.is_own(replica);
-        let of_peer = replica
-            .and_then(|id| self.short_ids.get(id))
-            .map(String::as_str);
         match self.name(replica) {
-            Some(name) if is_own => format!("this node ({name})"),
-            None if is_own => "this node".into(),
-            Some(name) if self.names.values().filter(|each| *each == name).count() > 1 => {
-                let id = replica.unwrap_or_default();
-                let end = id.get(id.len().saturating_sub(SHORT_ID_DIGITS)..);
-                format!("{name} ({})", of_peer.or(end).unwrap_or(id))
-            }
-            name => name.or(of_peer).or(replica).unwrap_or("unknown").into(),
+            Some(name) if self.is_own(replica) => format!("this node ({name})"),
+            None if self.is_own(replica) => "this node".into(),
+            _ => self.short_name(replica),
         }
     }
+
+    /// Returns the name of a replica. A short id stands in for a missing name, and follows one that
+    /// other replicas have too.
+    pub fn short_name(&self, replica: Option<&str>) -> String {
+        let Some(id) = replica else {
+            return "unknown".into();
+        };
+        let short_id = self.short_ids.get(id).map_or(short_id(id), String::as_str);
+        match self.name(replica) {
+            Some(name) if self.names.values().filter(|each| *each == name).count() > 1 => {
+                format!("{name} ({short_id})")
+            }
+            name => name.unwrap_or(short_id).into(),
+        }
+    }
+}
+
+/// Returns the end of a replica id, by which people can tell it from others.
+pub fn short_id(replica: &str) -> &str {
+    let start = replica.len().saturating_sub(SHORT_ID_DIGITS);
+    replica.get(start..).unwrap_or(replica)
 }
 
 /// Returns the distinct values of one field, in the order of `values`.

@@ -15,6 +15,7 @@ mod filter;
 mod list;
 mod mcp;
 mod overview;
+mod paging;
 mod patterns;
 mod remote_monitor;
 mod scope;
@@ -48,6 +49,7 @@ pub use self::access::{damaged_token_file, random_token};
 use self::api::Memories;
 use self::connections::accept;
 use self::list::ListRequest;
+use self::paging::Paging;
 use self::patterns::{List, PageRequest};
 use self::remote_monitor::RemoteMonitor;
 use self::scope::Stores;
@@ -56,15 +58,18 @@ use crate::interfaces::mcp::Opener;
 use crate::support::json::well_formed;
 use crate::sync::sharing::SharedMemories;
 
-/// A link to the memories page, inserted into the cluster page. It is not part of that page because
-/// applications that serve it themselves have no memories page.
-const MEMORIES_LINK: &str = "<p><a id=\"memories\" href=\"memories\">Search the facts</a></p>\n</header>\n\
-     <script>document.getElementById('memories').search = location.search</script>";
+/// The links to the other pages, inserted into the cluster page. They are not part of that page
+/// because applications that serve it themselves have no others.
+const LINKS: &str = "<p><a id=\"memories\" href=\"memories\">Search the facts</a> · \
+     <a href=\"patterns\">Patterns</a></p>\n</header>\n<script>\
+     for (const link of document.querySelectorAll('header a')) link.search = location.search</script>";
 
 /// How often the monitor polls the store.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum size of a request body, in bytes: one text plus its JSON overhead.
 const MAX_BODY_BYTES: usize = 512 * 1024;
+/// Default number of deleted facts in a response.
+const DELETED: usize = 200;
 /// Maximum number of concurrent memory requests.
 const MAX_MEMORY_REQUESTS: usize = 2;
 
@@ -79,7 +84,7 @@ pub struct Options {
     /// The health check fails if a peer has been behind or unreachable for this long.
     pub alarm_after: Option<Duration>,
     /// The space that the web UI proposes for new facts. Without it, or if the store has no such
-    /// replicated space, the web UI proposes "default" or else the first space.
+    /// replicated space, the web UI proposes "default", or the only space if that has facts.
     pub space: Option<String>,
     /// The shared memories that the web UI covers in addition to the store.
     pub shared: Option<Arc<SharedMemories>>,
@@ -239,15 +244,13 @@ impl Server {
     }
 }
 
-/// Returns the library's page, with a link to the memories, and with shared memories and remotes.
+/// Returns the library's page, with links to the others, and with shared memories and remotes.
 fn cluster_page() -> String {
-    Monitor::PAGE
-        .replacen("</header>", MEMORIES_LINK, 1)
-        .replacen(
-            "</main>",
-            concat!(include_str!("web/page/syncing.html"), "</main>"),
-            1,
-        )
+    Monitor::PAGE.replacen("</header>", LINKS, 1).replacen(
+        "</main>",
+        concat!(include_str!("web/page/syncing.html"), "</main>"),
+        1,
+    )
 }
 
 /// Returns the memories page, with its styles and scripts inline.
@@ -415,7 +418,12 @@ async fn preview(State(pages): State<Pages>, uri: Uri) -> Response {
 async fn deleted(State(pages): State<Pages>, uri: Uri) -> Response {
     let query = query_param(&uri, "query").unwrap_or_default();
     let memory = query_param(&uri, "memory");
-    let find = move |memories: &Memories| memories.deleted(memory.as_deref(), &query).map(Some);
+    let paging = Paging::parse(|name| query_param(&uri, name), DELETED);
+    let find = move |memories: &Memories| {
+        memories
+            .deleted(memory.as_deref(), &query, paging)
+            .map(Some)
+    };
     pages
         .run_blocking(StatusCode::SERVICE_UNAVAILABLE, find)
         .await
@@ -442,7 +450,9 @@ async fn details(State(pages): State<Pages>, uri: Uri) -> Response {
     let [space, pattern] =
         ["space", "pattern"].map(|name| query_param(&uri, name).unwrap_or_default());
     let memory = query_param(&uri, "memory");
-    let read = move |memories: &Memories| memories.details(memory.as_deref(), &space, &pattern);
+    let paging = Paging::parse(|name| query_param(&uri, name), 1);
+    let read =
+        move |memories: &Memories| memories.details(memory.as_deref(), &space, &pattern, paging);
     pages
         .run_blocking(StatusCode::SERVICE_UNAVAILABLE, read)
         .await
@@ -476,7 +486,11 @@ impl Pages {
     ) -> Response {
         match self.blocking(operation).await {
             Ok(Some(body)) => json_response(StatusCode::OK, format!("{body}\n")),
-            Ok(None) => (StatusCode::NOT_FOUND, "no such fact or memory\n").into_response(),
+            Ok(None) => (
+                StatusCode::NOT_FOUND,
+                "no such fact or memory: it may have been deleted or erased\n",
+            )
+                .into_response(),
             Err(error) => (failure, format!("{error}\n")).into_response(),
         }
     }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::{BufRead, Write};
 
+use consilience::platform::host_name;
 use consilience::{
     BackupWriter, Dumps, LoadMode, Loaded, NodeNames, Observation, PatternId, Space, SpaceName,
     Store, Versions, list_spaces,
@@ -80,7 +81,14 @@ fn private_settings(store: &Store, writers: &BTreeSet<String>) -> Result<Vec<Obs
     let copies = pins.map(|pin| Observation::new(&pin.id).episodes(&pin.episodes));
 
     let mut names = recorded_names(store)?;
-    names.0.retain(|replica, _| writers.contains(replica));
+    if is_personal(store) {
+        // A store that has never synced has recorded no name.
+        let own = names.0.entry(store.cluster().replica_id()?);
+        own.or_insert_with(host_name);
+    }
+    names
+        .0
+        .retain(|replica, name| writers.contains(replica) && !name.is_empty());
     Ok(copies.chain(names.records()).collect())
 }
 

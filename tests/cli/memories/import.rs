@@ -9,6 +9,8 @@ mod projects;
 mod remotes;
 mod retraction;
 mod revisions;
+mod rewording;
+mod secrets;
 mod skipped;
 
 use std::fs;
@@ -158,7 +160,7 @@ fn unreadable_parts_are_reported_and_the_rest_is_imported() {
             "line 4 skipped: the relation from \"Anna\" to \"Ben\" has no type",
             "lines 5 to 6 skipped: invalid JSON or UTF-8",
             "line 7: fact skipped: missing text",
-            "line 7: fact skipped: the observation is 65537 bytes long (the maximum is 65536)",
+            "line 7: fact skipped: the text is 65537 bytes long (the maximum is 65536)",
             "line 8 skipped: the entity name is 257 bytes long (the maximum is 256)",
         ]
     );

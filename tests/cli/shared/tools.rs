@@ -95,7 +95,7 @@ fn assert_declared(value: &Value, schema: &Value) {
 
 /// Creates a directory that is bound to Anna's shared memory, and returns one below it.
 fn bound_directory(team: &Team) -> PathBuf {
-    let project = team.directory.path().join("project");
+    let project = team.directory.path().join("shop");
     fs::create_dir_all(project.join("src")).unwrap();
     ok(
         &team.anna,

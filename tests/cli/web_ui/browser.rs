@@ -2,8 +2,10 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
+use data_encoding::BASE64;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -89,6 +91,15 @@ impl Browser {
         let size =
             json!({ "width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false });
         self.call("Emulation.setDeviceMetricsOverride", &size);
+    }
+
+    /// Saves a screenshot for review, if `CONSILIENCE_SCREENSHOTS` names a directory.
+    pub fn capture(&mut self, name: &str) {
+        if let Some(directory) = std::env::var_os("CONSILIENCE_SCREENSHOTS") {
+            let data = self.call("Page.captureScreenshot", &json!({}))["data"].take();
+            let image = BASE64.decode(data.as_str().unwrap().as_bytes()).unwrap();
+            std::fs::write(Path::new(&directory).join(format!("{name}.png")), image).unwrap();
+        }
     }
 
     /// Evaluates JavaScript. Returns null if it throws or the page is still loading.

@@ -105,7 +105,7 @@ fn the_private_file_leads_to_a_page_that_can_make_changes() {
     let mut browser = Browser::open(&format!("file://{page}"));
     browser.wait_for("#memories", "Likes tea");
     browser.click("button", "Delete");
-    browser.wait_for("#done", "Deleted on all machines");
+    browser.wait_for("#done", "Deleted: ");
 }
 
 #[test]

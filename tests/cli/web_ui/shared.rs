@@ -313,7 +313,7 @@ fn the_form_adds_to_a_shared_memory_only_if_the_user_picks_it() {
     browser.wait_for("#done.bad", "appears to contain a password");
     browser.fill("#add-text", "Ships on Fridays");
     browser.click("button", "Add");
-    browser.wait_for("#done", "for all members of team");
+    browser.wait_for("#done", "in the shared memory team");
     browser.wait_for("#memories", "team · by anna");
 
     assert_eq!(texts_in(&served, "personal"), ["Likes tea"]);
@@ -337,9 +337,9 @@ fn the_page_says_that_edits_of_a_shared_fact_affect_all_members() {
     browser.click("button", "Correct");
     browser.fill("#memories textarea", "Uses MySQL");
     browser.click("button", "Save for all members");
-    browser.wait_for("#done", "Corrected for all members of team");
+    browser.wait_for("#done", "Corrected in the shared memory team");
     browser.click("button", "Delete for all members");
-    browser.wait_for("#done", "Deleted for all members of team: Uses MySQL");
+    browser.wait_for("#done", "Deleted in the shared memory team: Uses MySQL");
 
     browser.click("a", "Deleted");
     browser.click("button", "Restore for all members");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use consilience::PatternId;
 
 use crate::fault::{Fault, Result, ensure};
-use crate::history::{Change, Edit, Fact, Source};
+use crate::history::{Change, Edit, Fact, Source, smell};
 use crate::knowledge::Knowledge;
 use crate::notes::{Notes, is_import};
 use crate::traces;
@@ -45,7 +45,10 @@ impl Effect<'_> {
         }
 
         match edit {
-            Edit::StateIn(_) => self.of_statement(fact, &Rows::default(), false),
+            Edit::StateIn(_) => {
+                self.keeps_corrections()?;
+                self.of_statement(fact, &Rows::default(), false)
+            }
             Edit::AssignTo(_) => ensure(
                 new.projects().len() == 1 && new != old,
                 "an assignment has no effect",
@@ -83,6 +86,9 @@ impl Effect<'_> {
         if !new.has(fact) {
             let is_corrected = |row: &Row| {
                 row.fact.text != fact.text && traces::ids(fact).any(|id| id == row.id().as_str())
+                    || row.fact.entity == fact.entity
+                        && smell(row.fact.text) != smell(fact.text)
+                        && self.known.doubted.contains(smell(fact.text))
             };
             return ensure(
                 self.before.live.iter().any(is_corrected),
@@ -116,7 +122,11 @@ impl Effect<'_> {
 
     fn of_correction(&self, fact: Fact, corrected: Fact) -> Result {
         self.keeps_trash()?;
-        self.changes_only(&[fact, corrected])?;
+        let outdated = fact.outdated_by(corrected.text);
+        self.changes_only(&[&[fact, corrected], &*outdated].concat())?;
+        for other in &outdated {
+            self.keeps(&self.before.live.of(*other), "a deletion cannot be undone")?;
+        }
         let (old, new) = (self.before.live.of(fact), self.after.live.of(corrected));
         if !self.is_done && self.after.live.of(fact) == old {
             return Ok(());
@@ -127,6 +137,10 @@ impl Effect<'_> {
             "a removed text stays",
         )?;
         ensure(new.has(corrected), "a correction is not stored")?;
+        ensure(
+            outdated.iter().all(|other| !self.after.live.has(*other)),
+            "a corrected statement stays in other words",
+        )?;
         if fact != corrected && self.before.live.has(corrected) {
             self.keeps(&old, "a deletion cannot be undone")?;
             return self.of_statement(corrected, &old, old.is_pinned());
@@ -190,6 +204,7 @@ impl Effect<'_> {
                 )?;
             }
         }
+        self.keeps_corrections()?;
         for new in self.created() {
             ensure(lines.contains(&new.fact), "an import invents a fact")?;
             ensure(
@@ -317,6 +332,14 @@ impl Effect<'_> {
                 .is_none_or(|old| old.fact.text != new.fact.text)
                 && !live.has(new.fact)
         })
+    }
+
+    fn keeps_corrections(&self) -> Result {
+        let mut created = self.created();
+        ensure(
+            !created.any(|new| self.known.is_replaced(new.fact, self.before)),
+            "a corrected statement returns in other words",
+        )
     }
 
     fn changes_only(&self, named: &[Fact]) -> Result {

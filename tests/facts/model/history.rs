@@ -7,7 +7,17 @@ use std::fmt;
 
 /// Named like the followed notes `door` and `gate` of the project `shop`.
 pub const ENTITIES: [&str; 2] = ["shop: door", "shop: gate"];
-pub const TEXTS: [&str; 3] = ["Smells of anise", "Smells of basil", "Smells of cumin"];
+/// No text is part of another one. The last three restate the first two.
+pub const TEXTS: [&str; 6] = [
+    "Smells of anise",
+    "Smells of basil",
+    "Smells of cumin",
+    "smells of anise.",
+    "SMELLS of anise (spice, odor)",
+    "smells of basil (herb, scent)",
+];
+/// The texts that make different statements.
+pub const DISTINCT_TEXTS: &[&str] = TEXTS.split_at(3).0;
 pub const PROJECTS: [&str; 2] = ["north", "south"];
 const SCENES: usize = 7;
 /// The width of a habit, which spans two to four related actions.
@@ -17,6 +27,23 @@ const HABIT_PERCENT: usize = 20;
 pub struct Fact {
     pub entity: &'static str,
     pub text: &'static str,
+}
+
+/// Returns what a text states, whatever its wording.
+pub fn smell(text: &str) -> &'static str {
+    let mut smells = ["anise", "basil", "cumin"].into_iter();
+    smells.find(|smell| text.contains(smell)).unwrap()
+}
+
+impl Fact {
+    /// Returns the other facts that a correction of this one to `text` deletes.
+    pub fn outdated_by(self, text: &str) -> Vec<Self> {
+        let is_outdated = |other: &&str| {
+            *other != self.text && smell(other) == smell(self.text) && smell(other) != smell(text)
+        };
+        let texts = TEXTS.into_iter().filter(is_outdated);
+        texts.map(|text| Self { text, ..self }).collect()
+    }
 }
 
 /// One memory on one machine. All machines belong to the same user.
@@ -126,17 +153,19 @@ impl fmt::Display for Step {
 
 struct Generator {
     random: blake3::OutputReader,
+    texts: &'static [&'static str],
     steps: Vec<Step>,
     /// The start of the range in [`Generator::action`] that this history favors.
     habit: usize,
 }
 
-pub fn generate(seed: u64) -> Vec<Step> {
+pub fn generate(seed: u64, texts: &'static [&'static str]) -> Vec<Step> {
     let random = blake3::Hasher::new()
         .update(&seed.to_le_bytes())
         .finalize_xof();
     let mut generator = Generator {
         random,
+        texts,
         steps: Vec::new(),
         habit: 0,
     };
@@ -158,7 +187,7 @@ impl Generator {
     fn scene(&mut self, [here, there]: [Site; 2]) {
         let mut fact = Fact {
             entity: ENTITIES[usize::from(self.chance(20))],
-            text: self.pick(&TEXTS),
+            text: self.pick(self.texts),
         };
         let creation = self.creation(fact);
         self.push(here, creation);
@@ -189,7 +218,7 @@ impl Generator {
         self.maybe_pull(there, here);
 
         if self.chance(40) {
-            fact.text = self.pick(&TEXTS);
+            fact.text = self.pick(self.texts);
         }
         self.edits(here, fact);
     }
@@ -211,6 +240,15 @@ impl Generator {
             1 => Action::Import(Source::Followed, Change::Add(fact)),
             _ => Action::Edit(Edit::StateIn(self.pick(&PROJECTS)), fact),
         }
+    }
+
+    fn restatement(&mut self, mut fact: Fact) -> Action {
+        let mut wordings = self.texts.to_vec();
+        wordings.retain(|text| smell(text) == smell(fact.text));
+        if wordings.len() > 1 {
+            fact.text = self.pick(&wordings);
+        }
+        self.creation(fact)
     }
 
     fn edits(&mut self, site: Site, mut fact: Fact) {
@@ -235,14 +273,14 @@ impl Generator {
             self.below(100)
         };
         let edit = match roll % 100 {
-            0..22 => Edit::CorrectTo(self.pick(&TEXTS)),
+            0..22 => Edit::CorrectTo(self.pick(self.texts)),
             22..37 => Edit::Delete,
             37..44 => Edit::Restore,
             44..52 => Edit::AssignTo(self.pick(&PROJECTS)),
             52..56 => self.pick(&[Edit::Pin, Edit::Unpin]),
             56..61 => Edit::Erase,
             61..66 => self.pick(&[Edit::Copy, Edit::Move, Edit::Move]),
-            66..78 => return self.creation(fact),
+            66..78 => return self.restatement(fact),
             78..85 => return Action::Import(source, Change::Remove(fact)),
             85..90 => return Action::Import(Source::Followed, Change::Rename),
             90..96 => return self.pick(&[Action::Export, Action::ImportExport]),

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use consilience::PatternId;
 
-use crate::history::{Action, Edit, Fact, TEXTS};
+use crate::history::{Action, Edit, Fact, TEXTS, smell};
 use crate::notes::{has_followed_source, is_import};
-use crate::view::{Row, Sources, View, is_correction};
+use crate::view::{Row, Rows, Sources, View, is_correction};
 
 /// The record of earlier steps, which only grows, and travels with the facts.
 #[derive(Clone, Default)]
@@ -20,6 +20,10 @@ pub struct Knowledge {
     pub removed_lines: BTreeSet<&'static str>,
     /// The texts that the user has begun to remove from any entity. Imports may skip only these.
     pub unwanted: BTreeSet<&'static str>,
+    /// The statements that the user has begun to correct. Only these may be refused.
+    pub doubted: BTreeSet<&'static str>,
+    /// The patterns that corrections have put in the place of a statement about an entity.
+    pub replacements: BTreeSet<(&'static str, &'static str, PatternId)>,
     /// The sources that an undo has brought back.
     pub restored: Sources,
     /// The `writes` that the user has deleted.
@@ -39,6 +43,8 @@ impl Knowledge {
         self.removed.extend(other.removed);
         self.removed_lines.extend(other.removed_lines);
         self.unwanted.extend(other.unwanted);
+        self.doubted.extend(other.doubted);
+        self.replacements.extend(other.replacements);
         self.restored.extend(other.restored);
         self.writes.extend(other.writes);
         self.deleted_writes.extend(other.deleted_writes);
@@ -101,6 +107,9 @@ impl Knowledge {
 
         self.unwanted
             .extend(TEXTS.iter().filter(|text| rows.texts().contains(*text)));
+        if let Edit::CorrectTo(text) = edit {
+            self.record_correction(fact, text, &rows, after);
+        }
         if !remaining.has(fact) {
             self.removed.insert(fact);
             if rows.iter().any(|row| has_followed_source(&row.pattern)) {
@@ -119,6 +128,30 @@ impl Knowledge {
                 entry.or_insert_with(|| statements.clone().map(Into::into).collect());
             }
         }
+    }
+
+    fn record_correction(&mut self, fact: Fact, text: &'static str, rows: &Rows, after: &View) {
+        let mut replaced: BTreeSet<_> = rows.texts().into_iter().map(smell).collect();
+        replaced.remove(smell(text));
+        let wordings = TEXTS.iter().filter(|text| replaced.contains(smell(text)));
+        self.unwanted.extend(wordings);
+        self.doubted.extend(&replaced);
+        if replaced.contains(smell(fact.text)) && !after.live.has(fact) {
+            for holder in after.live.of(Fact { text, ..fact }).iter() {
+                self.replacements
+                    .insert((fact.entity, smell(fact.text), holder.id().clone()));
+            }
+        }
+    }
+
+    /// Whether a live fact has replaced what `fact` states.
+    pub fn is_replaced(&self, fact: Fact, view: &View) -> bool {
+        view.live.iter().any(|row| {
+            let replacement = (fact.entity, smell(fact.text), row.id().clone());
+            row.fact.entity == fact.entity
+                && smell(row.fact.text) != smell(fact.text)
+                && self.replacements.contains(&replacement)
+        })
     }
 
     pub fn record_import(&mut self, before: &View, after: &View) {

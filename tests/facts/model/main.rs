@@ -60,17 +60,21 @@ fn shrink(mut steps: Vec<Step>, mut fault: Fault) -> (Vec<Step>, Fault) {
 #[test]
 #[ignore = "slow, but part of .ci/run"]
 fn random_edits_do_what_the_user_expects() {
-    seeds::seeds(6, 25).for_each(run_history);
+    for seed in seeds::seeds(6, 25) {
+        run_history(seed, &TEXTS);
+    }
 }
 
 #[test]
 #[ignore = "slow, but part of .ci/run"]
 fn histories_that_once_failed_do_what_the_user_expects() {
-    REGRESSIONS.into_iter().for_each(run_history);
+    for seed in REGRESSIONS {
+        run_history(seed, history::DISTINCT_TEXTS);
+    }
 }
 
-fn run_history(seed: u64) {
-    let steps = history::generate(seed);
+fn run_history(seed: u64, texts: &'static [&'static str]) {
+    let steps = history::generate(seed, texts);
     if let Err(fault) = world::run(&steps) {
         let (steps, fault) = shrink(steps, fault);
         panic!(

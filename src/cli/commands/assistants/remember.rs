@@ -58,8 +58,8 @@ pub fn remember(options: &Remember, cli: &Cli) -> Result<()> {
         Some(bound) if stays_personal(&fact, &bound, &store, cli)? => {
             let name = bound.name();
             say!(
-                "facts about you, and about people whom \"{name}\" does not have, stay in your \
-                 personal memory. To share this one, use --memory {name}"
+                "facts about you, and about anything that \"{name}\" does not have yet, \
+                 stay in your personal memory. To share this one, use --memory {name}"
             );
             None
         }

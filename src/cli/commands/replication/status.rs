@@ -9,6 +9,7 @@ use consilience::{
     ConfiguredPeer, ConfiguredState, Decision, ErrorKind, PeerId, PeerState, PeerStatus,
     PlacementState, SpaceName, SpacePlacement, SpaceStatus, Status, Store,
 };
+use consilience_memory::inspect::short_id;
 use consilience_memory::remotes::{LinkStatus, Overdue};
 use consilience_memory::sharing::PERSONAL;
 use consilience_memory::support::store::{
@@ -131,7 +132,11 @@ impl Report {
                 ""
             };
             let size = bytes(status.log_bytes);
-            writeln!(Stdout, "store {}, {size}{access}\n", folder.display())?;
+            let (folder, writer) = (folder.display(), short_id(&status.replica));
+            writeln!(
+                Stdout,
+                "store {folder}, {size}{access}, writes as {writer}\n"
+            )?;
         }
         report_failures(store, status.write_failure.as_deref())?;
 

@@ -211,7 +211,7 @@ impl WriterThread {
         self.track_removals(space)?;
         let tombstones = space_of(space);
         let mut updates = Vec::new();
-        let mut other_texts = Vec::new();
+        let mut rivals = Vec::new();
         let mut opinions = Vec::new();
         for (removal, at) in removals.iter() {
             let id = removal.pattern();
@@ -222,8 +222,8 @@ impl WriterThread {
                 at: *at,
                 by: self.author.id,
             };
-            let plans = Planned::other_texts(id, &pattern.other_texts, stamp);
-            other_texts.extend(plans.into_iter().map(|plan| (id, plan)));
+            let plans = Planned::rivals(id, tombstone::rivals(&pattern), stamp);
+            rivals.extend(plans.into_iter().map(|plan| (id, plan)));
             opinions.push((id, self.replica(space)?.entries(id)?.current_opinions()));
             let earlier = readable(self.replica(&tombstones)?, id);
             let kept = tombstone::keep_content(pattern, earlier.as_ref(), *at, by)?;
@@ -237,9 +237,9 @@ impl WriterThread {
         self.update_tombstones(&tombstones, updates)
             .inspect_err(|_| self.roll_back())?;
         // Without kept content, nothing would make these parts expire.
-        for (id, plan) in other_texts {
+        for (id, plan) in rivals {
             let kept = readable(self.replica(&tombstones)?, id);
-            if kept.as_ref().is_some_and(tombstone::keeps_text) {
+            if kept.as_ref().is_some_and(tombstone::keeps_content) {
                 self.write_plan(&tombstones, id, plan)?;
             }
         }

@@ -1,6 +1,6 @@
 //! Plans the edits that create or change a live pattern.
 
-use consilience::{Pattern, Store};
+use consilience::{Pattern, Store, Text};
 use serde_json::json;
 
 use super::removals::Removals;
@@ -11,18 +11,19 @@ use crate::facts::resolve::{Resolution, Resolver};
 use crate::facts::session::Session;
 use crate::facts::validate::{check_name_and_type, check_relation, check_text};
 use crate::graph::group::fact_key;
-use crate::graph::ids::{correction_id, entity_id, relation_id};
+use crate::graph::ids::{correction_id, entity_id, relation_id, stem_id, succession_id};
 use crate::graph::pattern::{self, Kind, Relation, entity_name};
 use crate::graph::pins::check_pinnable;
 use crate::graph::privacy::is_about_user;
-use crate::graph::record::{Place, Record, places_or_unknown};
+use crate::graph::record::{Place, Record, mark_merged, places_or_unknown};
 use crate::graph::refusal::{refuse_relation_secrets, refuse_secrets};
 use crate::graph::secrets::{correction_warning, labelled, secret_warning};
+use crate::graph::stem::stem;
+use crate::graph::view::EntityView;
 use crate::support::sync::lock;
 
-/// Ends warnings that reach both assistants and users.
-const HOW_TO_CORRECT: &str =
-    "To change the text, use add_observations with \"replaces\", or `consilience correct`";
+/// Ends warnings that reach every interface, so it names no command or tool.
+pub const HOW_TO_CORRECT: &str = "To change the text, correct the stored fact";
 
 /// What an edit will do.
 pub enum Applied {
@@ -222,9 +223,23 @@ impl Statements<'_> {
             ),
         )?;
 
+        if Kind::of(fact) == Some(Kind::Observation) {
+            let holders = successor.as_ref().unwrap_or(&patterns);
+            self.replace_stems(&patterns, holders, text, removals)?;
+        }
         if successor.is_some() {
             let inherited = self.session.inheritance(space, &patterns)?;
             self.succeed(entity, text, inherited)?;
+            let id = written.id.as_str();
+            let write = self.plan.writes.get_mut(id).into_iter();
+            let episodes = write.flat_map(|write| &mut write.episodes);
+            episodes
+                .filter(|episode| !written.episodes.contains(episode.as_str()))
+                .for_each(mark_merged);
+            let merged = patterns
+                .iter()
+                .map(|old| succession_id(old.id.as_str(), id));
+            self.plan.retired.extend(merged);
             return removals.delete(self.plan, fact.id.as_str());
         }
         for pattern in &patterns {
@@ -243,6 +258,49 @@ impl Statements<'_> {
                 self.session.correction(pattern)
             };
             self.rewrite(pattern, entity, text, vec![episode]);
+        }
+        Ok(())
+    }
+
+    /// Keeps the statement of the patterns `old` from staying or returning in other words, once
+    /// the `holders` have the corrected `text`.
+    fn replace_stems(
+        &mut self,
+        old: &[Pattern],
+        holders: &[Pattern],
+        text: &str,
+        removals: &Removals,
+    ) -> Result<()> {
+        let (entity, old_text) = (entity_name(&old[0]), pattern::text(&old[0]));
+        let (old_stem, new_stem) = (stem(old_text), stem(text));
+        let versions = old.iter().flat_map(|pattern| &pattern.other_texts);
+        let stems = versions.map(Text::as_str).chain([old_text]).map(stem);
+        for replaced in stems.filter(|replaced| *replaced != new_stem) {
+            let ids = holders.iter().map(|holder| holder.id.to_string());
+            let scopes = ids.chain([entity_id(entity)]);
+            self.plan
+                .retired
+                .extend(scopes.map(|scope| stem_id(&scope, &replaced)));
+        }
+        if old_stem == new_stem {
+            return Ok(());
+        }
+
+        let facts = self.resolver.view().entities.get(entity).into_iter();
+        for known in facts.flat_map(EntityView::observations) {
+            let other = pattern::text(known);
+            let is_restatement =
+                other != old_text && fact_key(known).is_some() && stem(other) == old_stem;
+            // The view may be stale.
+            if is_restatement
+                && let Resolution::Live(live) = self.resolver.resolve(entity, other)?
+            {
+                let id = live[0].id.as_str();
+                let mut deletion = Plan::default();
+                removals.delete(&mut deletion, id)?;
+                let outdated = (other.into(), deletion.deleted);
+                self.plan.outdated.insert(id.into(), outdated);
+            }
         }
         Ok(())
     }

@@ -27,7 +27,6 @@ use crate::graph::deleter::Deleter;
 use crate::graph::ids::observation_id;
 use crate::graph::import_episodes::import_episodes;
 use crate::graph::pattern::{Kind, text};
-use crate::graph::secrets::{find_secret, labelled};
 use crate::support::state_files::{DirectoryLock, StateFile};
 
 /// The directory in a store for the state and its lock.
@@ -257,7 +256,6 @@ impl Following {
             Import::read(path)?
         };
         parsed.directory = Some(listing.root.clone());
-        drop_secrets(&mut parsed);
 
         let vanished = state.vanished_lines(memory, &ledger)?;
         let view = memory.view()?;
@@ -339,27 +337,6 @@ impl Drop for Follower {
         // Both fail only after a panic of the thread, which has been reported.
         let _ = self.stop.send(());
         let _ = self.thread.take().map(JoinHandle::join);
-    }
-}
-
-/// Leaves out the lines that appear to contain a secret.
-fn drop_secrets(parsed: &mut Import) {
-    let mut former_texts = std::mem::take(&mut parsed.former_texts);
-    for (index, entity) in parsed.entities.iter_mut().enumerate() {
-        for (position, line) in std::mem::take(&mut entity.observations)
-            .into_iter()
-            .enumerate()
-        {
-            let former = former_texts.remove(&(index, position));
-            let has_secret = |text: &String| find_secret(&labelled(&entity.name, text)).is_some();
-            if !has_secret(&line) && !former.iter().flatten().any(has_secret) {
-                let position = (index, entity.observations.len());
-                parsed
-                    .former_texts
-                    .extend(former.map(|former| (position, former)));
-                entity.observations.push(line);
-            }
-        }
     }
 }
 

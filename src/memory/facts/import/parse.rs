@@ -26,7 +26,7 @@ use itertools::Itertools;
 use serde::Deserialize;
 use serde_json::{Deserializer, Map, Value};
 
-use self::introductions::NamedFacts;
+use self::introductions::{Fact, NamedFacts};
 use self::memory_directories::{Authorship, MemoryDirectories};
 use self::official::Record;
 use self::project::Naming;
@@ -35,6 +35,7 @@ use crate::facts::{check_entity, check_relation, check_text};
 use crate::graph::import_episodes::is_note;
 use crate::graph::pattern::Relation;
 use crate::graph::record;
+use crate::graph::secrets::{find_secret, labelled};
 use crate::graph::view::Entity;
 use crate::support::files::display_name;
 use crate::support::text::{bytes, unknown_fields_warning};
@@ -76,6 +77,8 @@ pub struct Import {
     problems: Vec<String>,
     /// Warnings about items that were read, but possibly altered.
     warnings: Vec<String>,
+    /// The lines of notes that were left out because they appear to contain a secret.
+    pub(crate) secrets: Vec<Secret>,
     /// The names of unknown fields.
     ignored: BTreeSet<String>,
     /// How many bytes were read.
@@ -96,12 +99,22 @@ impl fmt::Debug for Import {
     }
 }
 
+/// A line of a note that no import stores.
+pub(crate) struct Secret {
+    /// The fact that the line would be, which may already be stored.
+    pub text: String,
+    /// Names its place, and does not repeat it.
+    message: String,
+}
+
 /// A file that was read for an [`Import`].
 pub(crate) struct SourceFile {
     /// The absolute path that identifies the file across imports. `None` for stdin and pipes.
     pub path: Option<PathBuf>,
     /// The indexes of its entities in [`Import::entities`].
     pub entities: Range<usize>,
+    /// The indexes of its lines in [`Import::secrets`].
+    pub secrets: Range<usize>,
     pub is_note: bool,
     /// The project and date of a note from an assistant's own memory.
     pub record: Option<record::Record>,
@@ -109,13 +122,14 @@ pub(crate) struct SourceFile {
     pub is_blank: bool,
     /// The entity names for the outermost headings of a note, whether or not they have facts.
     pub top_headings: Vec<String>,
-    /// Whether nothing in the file was skipped or altered.
+    /// Whether nothing in the file was skipped or altered, apart from secrets.
     pub is_intact: bool,
 }
 
 impl Import {
     /// Reads a memory server's JSON file, a Markdown note, or all notes in a directory tree
-    /// except those that are hidden or that git ignores.
+    /// except those that are hidden or that git ignores. Lines of notes that appear to contain a
+    /// secret are left out.
     ///
     /// Invalid items are skipped: see [`Import::is_complete`]. Fails if `path` cannot be read, is a
     /// directory without notes, is an export of something other than facts, or is a file above
@@ -145,7 +159,7 @@ impl Import {
         &self.relations
     }
 
-    /// Returns whether no item was skipped.
+    /// Returns whether no item was skipped for being invalid.
     pub fn is_complete(&self) -> bool {
         self.problems.is_empty()
     }
@@ -157,6 +171,7 @@ impl Import {
         let team =
             format!("skipped the team notes of Claude Code, which colleagues write: {count}");
         messages
+            .chain(self.secrets.iter().map(|secret| secret.message.clone()))
             .chain((count > 0).then_some(team))
             .chain(unknown_fields_warning(&self.ignored))
             .collect()
@@ -211,7 +226,7 @@ impl Import {
         } else {
             self.read_file(path, open)?
         };
-        let first_entity = self.entities.len();
+        let (first_entity, first_secret) = (self.entities.len(), self.secrets.len());
         let earlier_messages = self.problems.len() + self.warnings.len();
 
         let is_note = is_note(path) && !official::is_file(&String::from_utf8_lossy(&content));
@@ -244,6 +259,7 @@ impl Import {
         self.files.push(SourceFile {
             path: location,
             entities: first_entity..self.entities.len(),
+            secrets: first_secret..self.secrets.len(),
             is_note,
             record,
             is_blank: text.trim().is_empty(),
@@ -280,18 +296,45 @@ impl Import {
             .collect()
     }
 
+    /// Returns whether `fact` or the name of its entity appears to contain a secret, and records
+    /// it if so.
+    fn withholds(&mut self, name: &str, fact: &Fact, file: &str) -> bool {
+        let text = fact.introduce(&fact.block.text);
+        let former = fact.block.former.iter().filter(|former| **former != text);
+        let found = former
+            .chain([&text])
+            .find_map(|text| find_secret(&labelled(name, text)));
+        let Some(kind) = found else {
+            return false;
+        };
+        let line = fact.block.line;
+        let message = format!("{file}: line {line} skipped: it appears to contain {kind}");
+        self.secrets.push(Secret { text, message });
+        true
+    }
+
     fn add_section(&mut self, section: NamedFacts, file: &str) {
-        let item = format!("{file}: \"{}\"", section.name);
+        let has_secret_name = find_secret(&section.name).is_some();
+        let shown = if has_secret_name {
+            "…"
+        } else {
+            &section.name
+        };
+        let item = format!("{file}: \"{shown}\"");
         let mut entity = Entity::new(section.name, section.kind.into(), Vec::new());
         if let Err(error) = check_entity(&entity) {
             return self.skip(&item, &error.to_string());
         }
-        let facts = section.content.items;
+        let mut facts = section.content.items;
         let added: u64 = facts.iter().map(|fact| fact.lead_in.len() as u64).sum();
         if self.lead_in_size + added > MAX_IMPORT_BYTES {
             return self.skip(&item, "too large with the lines that introduce its items");
         }
         self.lead_in_size += added;
+        facts.retain(|fact| !self.withholds(&entity.name, fact, file));
+        if has_secret_name {
+            return;
+        }
         for (source, lead_in) in section.content.quotations {
             self.quotations
                 .entry(source)

@@ -73,14 +73,15 @@ impl<T: Item> Destinations<T> {
         let target = memories.to_add_to(name)?;
         check_item_memories(arguments, &target)?;
 
-        let is_bound = name.is_none() && target.is_shared() && !memories.is_only_shared();
-        if !is_bound {
+        let is_default = name.is_none() && !memories.is_only_shared();
+        let Some(bound) = target.shared.as_ref().filter(|_| is_default) else {
             return Ok(Self::single(target, items));
-        }
+        };
 
         let personal = memories.named(Some(PERSONAL))?;
         let declared = items.iter().filter_map(Item::declares);
-        let privacy = Privacy::new(&personal.view, &target.view, target.member_name(), declared);
+        let (member, project) = (target.member_name(), bound.memory.project_names()?);
+        let privacy = Privacy::new(&personal.view, &target.view, member, project, declared);
         let names = items.iter().flat_map(Item::names).sorted().dedup();
         let private: Vec<String> = names
             .filter(|name| privacy.keeps_personal(name))
@@ -136,7 +137,7 @@ fn notice(private: &[String], bound: &str) -> String {
     };
     format!(
         "What this call says about {names}{more} was saved only in the memory \"{PERSONAL}\": \
-         facts about the user, and about people whom \"{bound}\" does not have, stay personal. \
-         Pass \"memory\": \"{bound}\" only if the user wants to share them."
+         facts about the user, and about entities that \"{bound}\" does not have yet, stay \
+         personal. Pass \"memory\": \"{bound}\" only if the user wants to share them."
     )
 }

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use consilience::Forgotten;
 use itertools::Itertools;
 use serde_json::{Value, json};
 
@@ -11,6 +12,8 @@ use super::matches::{EntityMatch, Matches, rank_entities};
 use super::output::{DATA_BYTES, ToolOutput, as_text, deleted_fact, fact};
 use super::routing::{ClientMemories, Source};
 use crate::error::Result;
+use crate::graph::deleter::Deleter;
+use crate::graph::secrets::has_secret;
 use crate::search::searcher::CATCH_UP_TIME;
 use crate::support::time;
 
@@ -154,17 +157,29 @@ pub fn deleted(memories: &ClientMemories, arguments: &Value) -> Result<ToolOutpu
     let name = memory_name(arguments)?;
     let source = memories.named(name)?;
 
-    let deletions = source.in_context(source.memory.readable_forgotten(words))?;
+    let mut deletions = source.in_context(source.memory.readable_forgotten(words))?;
+    deletions.retain(is_offered);
     let facts = deletions
         .iter()
         .map(|deletion| deleted_fact(&source, deletion));
     let mut output = ToolOutput::facts(facts.collect());
-    let has_matches = |other: &Source| Ok(!other.memory.readable_forgotten(words)?.is_empty());
+    let has_matches = |other: &Source| {
+        Ok(other
+            .memory
+            .readable_forgotten(words)?
+            .iter()
+            .any(is_offered))
+    };
     let elsewhere = memories.matches_elsewhere(name, has_matches);
     output.warnings.extend(elsewhere);
     let loss = source.memory.space().trash().check_complete().err();
     output.warnings.extend(loss.map(|error| error.to_string()));
     Ok(output)
+}
+
+/// Returns whether an assistant may see a deleted fact: any but a secret that came from a note.
+pub(super) fn is_offered(deletion: &Forgotten) -> bool {
+    Deleter::of(deletion) != Deleter::Import || !has_secret(&deletion.pattern)
 }
 
 pub fn list_memories(memories: &ClientMemories, arguments: &Value) -> Result<ToolOutput> {

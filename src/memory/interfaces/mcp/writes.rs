@@ -10,9 +10,10 @@ use serde_json::{Value, json};
 use super::arguments::{check_item_memories, field, memory_name};
 use super::destination::{Destinations, Part};
 use super::output::{ToolOutput, deleted_fact};
+use super::reads::is_offered;
 use super::routing::{ClientMemories, Source};
 use crate::error::{Context, Error, ErrorKind, Result, ensure};
-use crate::facts::apply::Batch;
+use crate::facts::apply::{Batch, HOW_TO_CORRECT};
 use crate::facts::copy::{CopyMode, FactCopy};
 use crate::facts::requests::{Addition, Deletion};
 use crate::graph::matcher::resolve;
@@ -127,7 +128,7 @@ fn write<T, R>(
     let prepared: Vec<_> = destinations.parts.iter().map(prepare).try_collect()?;
 
     let mut results = Vec::new();
-    let mut warnings = Vec::new();
+    let mut warnings: Vec<String> = Vec::new();
     for (Part { target, .. }, (result, batch)) in destinations.parts.iter().zip(prepared) {
         let mut committed = target.in_context(batch.commit());
         if !results.is_empty() {
@@ -135,6 +136,12 @@ fn write<T, R>(
         }
         warnings.extend(committed?.warnings);
         results.push(result);
+    }
+    for warning in warnings
+        .iter_mut()
+        .filter(|it| it.ends_with(HOW_TO_CORRECT))
+    {
+        warning.push_str(": use add_observations with \"replaces\"");
     }
     Ok((results, warnings))
 }
@@ -239,7 +246,8 @@ pub fn restore(memories: &ClientMemories, arguments: &Value) -> Result<ToolOutpu
     let words: String = field(arguments, "query")?;
     let name = memory_name(arguments)?;
     let target = memories.named(name)?;
-    let selection = target.in_context(target.memory.select_deleted(&words))?;
+    let mut selection = target.in_context(target.memory.select_deleted(&words))?;
+    selection.memories.retain(is_offered);
     let elsewhere = memories.matches_elsewhere(name, |other| {
         match other.memory.select_deleted(&words) {
             Ok(selection) => Ok(!selection.memories.is_empty()),

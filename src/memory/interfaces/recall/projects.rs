@@ -18,6 +18,7 @@ use consilience::{Keywords, Pattern};
 use crate::graph::matcher::Phrase;
 use crate::graph::pattern::{entity_name, statement};
 use crate::graph::record::{Place, Project, Record, current_records, hash};
+use crate::graph::stem::split_search_words;
 use crate::graph::workspace::{Key, Workspace, entity_key, key, words};
 use crate::search::catalog::{EntityOutline, Entry, Outline};
 
@@ -380,9 +381,8 @@ impl<'a> Projects<'a> {
     /// projects.
     fn without_search_words<'t>(&self, statement: &'t str) -> &'t str {
         let is_project = |item| self.known.contains(&key(item));
-        let open = statement.trim_end_matches(['.', ' ']).strip_suffix(')');
-        match open.and_then(|open| open.rsplit_once(" (")) {
-            Some((fact, list)) if list.contains(',') && !list.split(',').all(is_project) => fact,
+        match split_search_words(statement) {
+            Some((fact, list)) if !list.split(',').all(is_project) => fact,
             _ => statement,
         }
     }

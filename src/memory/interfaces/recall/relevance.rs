@@ -8,13 +8,36 @@ use consilience::{Keywords, Pattern};
 
 use super::projects::Projects;
 use crate::graph::pattern::{
-    Kind, is_instructions_type, is_statement, names_preferences, searchable_text,
+    Kind, is_instructions_type, is_person_type, is_statement, names_preferences, searchable_text,
 };
-use crate::graph::privacy::{describes_person, is_about_user, is_user};
+use crate::graph::privacy::{self, is_about_user, is_user};
 use crate::graph::secrets::has_secret;
 use crate::search::catalog::{EntityOutline, Entry, Outline};
 use crate::search::searcher::{SearchResult, into_facts};
 
+/// Types that describe a person by their role, or by another word than "person".
+const ROLES: [&str; 20] = [
+    "child",
+    "colleague",
+    "contact",
+    "coworker",
+    "customer",
+    "developer",
+    "employee",
+    "engineer",
+    "family",
+    "friend",
+    "human",
+    "individual",
+    "manager",
+    "member",
+    "patient",
+    "people",
+    "relative",
+    "self",
+    "spouse",
+    "teammate",
+];
 /// The most facts that one prompt gets from one space.
 const MAX_MEMORIES: usize = 3;
 /// The strength of the model's evidence from which a fact is relevant.
@@ -138,6 +161,14 @@ pub fn is_somebodys_preference(entry: Entry, outline: &Outline) -> bool {
         || is_worded_as_preference(entry)
             && (is_about_user(name)
                 || entity.is_some_and(|entity| describes_person(&entity.kind())))
+}
+
+/// Returns whether an entity type may be that of a person, including roles such as "developer".
+fn describes_person(kind: &str) -> bool {
+    // The last word decides: a "team member" is a person, and a "contact form" is not.
+    let key = privacy::words(kind).replace("co worker", "coworker");
+    let last_word = key.rsplit(' ').next().unwrap_or_default();
+    is_person_type(kind) || ROLES.contains(&last_word)
 }
 
 fn holds_instructions(name: &str, entity: &EntityOutline) -> bool {

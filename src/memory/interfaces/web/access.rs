@@ -11,7 +11,7 @@ use axum::extract::{Request, State};
 use axum::http::header::{self, HeaderMap, HeaderName};
 use axum::http::{Method, StatusCode, Version, uri::Authority};
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
+use axum::response::{Html, IntoResponse, Response};
 use consilience::platform::{self, Visibility};
 use constant_time_eq::constant_time_eq;
 
@@ -25,6 +25,9 @@ const TOKEN_FILE: &str = "http.token";
 const PAGE_POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; \
      img-src data:; connect-src 'self'; base-uri 'none'; form-action 'none'; \
      frame-ancestors 'none'; require-trusted-types-for 'script'";
+
+/// What a browser gets in place of any page if its token is missing or out of date.
+const LOCKED_PAGE: &str = include_str!("page/locked.html");
 
 /// The path of the MCP endpoint, which has a stricter policy than the other paths.
 pub const MCP_PATH: &str = "/mcp";
@@ -150,7 +153,13 @@ impl Access {
         let message = "missing or invalid token: run `consilience open`, or add ?token=TOKEN to \
             this URL, with the value of --http-token, or else of the file http.token in the store \
             directory\n";
-        self.require_token(given_token(request), message)
+        let refusal = self.require_token(given_token(request), message)?;
+        if header(header::ACCEPT).is_some_and(|types| types.contains("text/html")) {
+            let (mut head, _) = refusal.into_parts();
+            head.headers.remove(header::CONTENT_TYPE);
+            return Some((head, Html(LOCKED_PAGE)).into_response());
+        }
+        Some(refusal)
     }
 
     /// Applies the policy of the MCP endpoint: no foreign origin, and the token in the

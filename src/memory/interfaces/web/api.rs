@@ -7,7 +7,7 @@
 //! A fact is a pattern with a text or a label in a replicated space.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use consilience::{EpisodeId, Forgotten, PastChange, Pattern, Snapshot, Space, excerpt};
@@ -15,6 +15,8 @@ use itertools::Itertools;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::paging::Paging;
+use super::patterns::has_only_patterns;
 use super::scope::{Scope, Stores, labelled};
 use crate::error::Result;
 use crate::facts::Memory;
@@ -27,15 +29,13 @@ use crate::interfaces::inspect::Writers;
 use crate::interfaces::reader::{Reader, Shared, Source};
 use crate::support::store::DEFAULT_SPACE;
 
-/// Maximum number of deleted facts in a response.
-const MAX_DELETED: usize = 200;
 /// Length of a text excerpt in a list, in characters.
 pub const EXCERPT_CHARS: usize = 300;
 /// Maximum number of sources shown for a fact or change.
 const MAX_SOURCES: usize = 5;
-/// Maximum number of relations shown for an entity.
+/// The number of relations that are shown for an entity, until the user asks for all.
 pub const MAX_RELATIONS: usize = 50;
-/// Maximum number of history entries shown for a fact. The latest are kept.
+/// The number of changes that are shown for a fact, until the user asks for all.
 const MAX_CHANGES: usize = 50;
 /// Maximum number of concurrently written texts shown for a fact. Each node contributes at most
 /// one, and the user needs to see all of them to resolve the conflict.
@@ -62,7 +62,13 @@ impl Memories {
     }
 
     /// The full text, the relations and the history of one fact. `None` if it does not exist.
-    pub fn details(&self, memory: Option<&str>, space: &str, id: &str) -> Result<Option<Value>> {
+    pub fn details(
+        &self,
+        memory: Option<&str>,
+        space: &str,
+        id: &str,
+        paging: Paging,
+    ) -> Result<Option<Value>> {
         let Some(scope) = self.stores.open(memory)? else {
             return Ok(None);
         };
@@ -85,10 +91,10 @@ impl Memories {
         let body = json!({
             "text": statement(pattern),
             "other_texts": limited(&fact.other_texts, MAX_OTHER_TEXTS),
-            "revision": revision(&scope, [&*fact]),
-            "relations": limited(relations, MAX_RELATIONS),
+            "revision": revision(scope.shared.as_deref(), [&*fact]),
+            "relations": paging.beside(relations, MAX_RELATIONS),
             "is_pinned": group.any(|pattern| pins.contains(pattern)),
-            "history": self.history(&scope, &space, id)?,
+            "history": self.history(&scope, &space, id, paging)?,
         });
         let memory = Memory::new(space).into();
         let source = Source::new(scope.name(), memory, scope.shared.clone());
@@ -97,7 +103,7 @@ impl Memories {
 
     /// Returns the facts deleted in the last 90 days that contain all of `words`, latest first.
     /// `memory` restricts the list to the personal memory or to a shared one.
-    pub fn deleted(&self, memory: Option<&str>, words: &str) -> Result<Value> {
+    pub fn deleted(&self, memory: Option<&str>, words: &str, paging: Paging) -> Result<Value> {
         let reader = self.stores.reader(memory)?;
         let mut deletions = Vec::new();
         for (source, found) in reader.read(|source| source.memory.readable_forgotten(words))? {
@@ -105,10 +111,18 @@ impl Memories {
         }
 
         deletions.sort_by_key(|(_, deletion)| Reverse(deletion.at));
-        let rows = deletions.iter().map(|(source, deletion)| {
-            let Forgotten {
-                pattern, at, by, ..
-            } = deletion;
+        let mut sizes = BTreeMap::<String, usize>::new();
+        for entry in &deletions {
+            *sizes.entry(deletion_key(entry)).or_default() += 1;
+        }
+        let rows = paging.select(deletions.iter()).map(|entry| {
+            let (
+                source,
+                Forgotten {
+                    pattern, at, by, ..
+                },
+            ) = entry;
+            let key = deletion_key(entry);
             let row = json!({
                 "space": source.memory.space().name(),
                 "pattern": pattern.id,
@@ -116,25 +130,35 @@ impl Memories {
                 "text": excerpt(&statement(pattern), "", EXCERPT_CHARS),
                 "deleted": seconds(*at),
                 "by": by,
+                "deletion_size": sizes[&key],
+                "deletion": key,
             });
             // The trash does not record which machines wrote a fact, so there is no author.
             labelled(source, row, None)
         });
-        let body = json!({ "node": self.node, "deleted": limited(rows, MAX_DELETED) });
+        let body = json!({
+            "node": self.node,
+            "deleted": { "shown": rows.collect::<Value>(), "omitted": deletions.len().saturating_sub(paging.end()) },
+        });
         let served = self.stores.open_served()?;
         Ok(with_shared_memories(body, &served, &reader))
     }
 
-    /// Returns the name of the space to propose for new facts, given all replicated spaces.
-    pub fn space_for_additions<'a>(&self, spaces: &'a [Space]) -> &'a str {
+    /// Returns the name of the space to propose for new facts, given all replicated spaces. `None`
+    /// if the user must choose, because any of them could be another person's.
+    pub fn space_for_additions<'a>(&self, spaces: &'a [Space]) -> Option<&'a str> {
         let find = |name: &str| spaces.iter().find(|space| space.name() == name);
         let preferred = self.preferred_space.as_deref().and_then(find);
-        let space = preferred.or_else(|| find(DEFAULT_SPACE)).or(spaces.first());
-        space.map_or(DEFAULT_SPACE, |space| space.name())
+        match (preferred.or_else(|| find(DEFAULT_SPACE)), spaces) {
+            (Some(space), _) => Some(space.name()),
+            (None, []) => Some(DEFAULT_SPACE),
+            (None, [only]) if matches!(has_only_patterns(only), Ok(false)) => Some(only.name()),
+            (None, _) => None,
+        }
     }
 
     /// The changes of a fact, latest first.
-    fn history(&self, scope: &Scope, space: &Space, id: &str) -> Result<Value> {
+    fn history(&self, scope: &Scope, space: &Space, id: &str, paging: Paging) -> Result<Value> {
         let changes = space.inspect().history(id)?;
         let writers = Writers::read(&scope.store)?.with_default_name(&self.node);
 
@@ -142,20 +166,28 @@ impl Memories {
         let texts: BTreeSet<&str> = changes.iter().filter_map(written_text).collect();
         let rows = changes.iter().rev().map(|change| {
             let replica = change.replica.as_deref();
-            let node = writers.name(replica).or(replica);
+            let node = replica.map(|_| writers.short_name(replica));
             let text = written_text(change).filter(|_| texts.len() > 1);
             json!({
                 "time": change.at.map(seconds),
                 "node": node,
                 "sources": sources(&change.episodes),
                 "removed": change.removed.len(),
+                "is_removal": change.is_removal,
                 "confidence": change.confidence,
                 "text": text.map(|text| excerpt(text, "", EXCERPT_CHARS)),
                 "is_partial": change.is_partial,
             })
         });
-        Ok(limited(rows, MAX_CHANGES))
+        Ok(paging.beside(rows, MAX_CHANGES))
     }
+}
+
+/// Identifies the command or tool call that has deleted a fact.
+fn deletion_key((source, deletion): &(&Source, Forgotten)) -> String {
+    let at = deletion.at.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let space = source.memory.space().name();
+    format!("{} {space} {} {}", source.name, at.as_nanos(), deletion.by)
 }
 
 /// Adds the shared memories and the notices to a response, if there are any.
@@ -186,11 +218,14 @@ fn describe(shared: &Shared, is_served: bool) -> Value {
 
 /// Returns a hash of the ids, labels and texts of patterns. The page sends it back with an edit, so
 /// that the edit fails if it would destroy a text that the user has not seen. Equal patterns have
-/// different revisions in different scopes.
-pub fn revision<'a>(scope: &Scope, patterns: impl IntoIterator<Item = &'a Pattern>) -> String {
+/// different revisions in different memories.
+pub fn revision<'a>(
+    shared: Option<&Shared>,
+    patterns: impl IntoIterator<Item = &'a Pattern>,
+) -> String {
     let mut hasher = blake3::Hasher::new();
-    if scope.shared.is_some() {
-        hasher.update(scope.id().as_bytes());
+    if let Some(shared) = shared {
+        hasher.update(shared.memory.id().as_bytes());
     }
     for pattern in patterns {
         let content = json!([

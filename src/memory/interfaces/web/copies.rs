@@ -1,17 +1,17 @@
-//! Finds what the shared memories still hold of personal facts that are deleted or erased.
+//! Finds what the shared memories still hold of personal facts that are corrected, deleted or erased.
 
 use std::collections::BTreeSet;
 
 use consilience::Pattern;
 use serde_json::{Value, json};
 
-use super::api::Memories;
+use super::api::{Memories, revision};
 use super::scope::{Scope, labelled};
 use super::topic::{ids_about, ids_to_erase};
 use crate::error::Result;
 use crate::facts::Memory;
 use crate::graph::matcher::search_key;
-use crate::graph::pattern::{Kind, is_memory, statement};
+use crate::graph::pattern::{Kind, entity_name, is_memory, statement, text};
 
 /// The personal facts that the user is removing.
 pub struct Removal<'a> {
@@ -39,6 +39,32 @@ impl Memories {
                 .collect();
             body["notices"] = reader.problems().into();
         }
+        Ok(())
+    }
+
+    /// Adds to the response for a correction in `scope` the copies that keep the text of `old`.
+    pub fn report_outdated(&self, scope: &Scope, old: &Pattern, body: &mut Value) -> Result<()> {
+        let reader = self.stores.attached();
+        if scope.shared.is_some() || !reader.has_shared() {
+            return Ok(());
+        }
+        let copies = reader.read(|source| {
+            let view = source.memory.view()?;
+            let entity = view.resolve(entity_name(old)).ok();
+            Ok(entity
+                .and_then(|(_, entity)| entity.find(text(old)))
+                .map(|copy| {
+                    let row = json!({
+                        "space": source.memory.space().name(),
+                        "pattern": copy.id,
+                        "revision": revision(source.shared.as_deref(), [copy]),
+                        "is_conflict": !copy.other_texts.is_empty(),
+                    });
+                    labelled(source, row, None)
+                }))
+        })?;
+        body["outdated_copies"] = copies.into_iter().filter_map(|(_, row)| row).collect();
+        body["notices"] = reader.problems().into();
         Ok(())
     }
 }

@@ -3,18 +3,21 @@
 //! Each edit applies to one space of one memory. Every text is written through [`Memory`],
 //! which refuses secrets in a shared memory.
 
-use consilience::{Pattern, Space};
+use consilience::{Pattern, PeerState, PeerStatus, Space, Store};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::api::{Memories, revision};
+use super::api::{Memories, limited, revision};
 use super::copies::Removal;
+use super::erase::{MAX_NODES, node_name};
 use super::scope::Scope;
-use super::topic::ids_about;
+use super::topic::{ids_about, topic_revision};
 use crate::error::{Result, ensure};
 use crate::facts::Memory;
 use crate::facts::copy::CopyMode;
 use crate::facts::remember::NewFact;
+use crate::graph::deleter::is_same_deletion;
+use crate::graph::pattern;
 use crate::support::store::DEFAULT_SPACE;
 
 /// An edit, and the memory that it applies to.
@@ -62,13 +65,26 @@ enum Change {
     Delete {
         space: String,
         patterns: Vec<String>,
+        /// If set, the edit fails unless each fact still has this [`revision`].
+        revision: Option<String>,
     },
     /// Deletes all facts about a name.
-    DeleteAbout { space: String, about: String },
+    DeleteAbout {
+        space: String,
+        about: String,
+        /// If set, the edit fails unless the facts still have this [`topic_revision`].
+        revision: Option<String>,
+    },
     /// Restores deleted facts.
     BringBack {
         space: String,
         patterns: Vec<String>,
+    },
+    /// Restores the facts that were deleted together with `pattern`, and contain `words`.
+    Undo {
+        space: String,
+        pattern: String,
+        words: String,
     },
     /// Erases the facts of a preview from the disks of all nodes.
     Erase {
@@ -79,13 +95,20 @@ enum Change {
 }
 
 impl Memories {
-    /// Applies an edit on all nodes and returns the affected pattern ids, or `None` if the shared
-    /// memory, the space or the pattern does not exist.
+    /// Applies an edit, and returns the affected pattern ids and the machines that are offline.
+    /// Returns `None` if the shared memory, the space or the pattern does not exist.
     pub fn change(&self, request: ChangeRequest) -> Result<Option<Value>> {
         let Some(scope) = self.stores.open(request.memory.as_deref())? else {
             return Ok(None);
         };
-        let change = request.change;
+        let mut body = self.apply(&scope, request.change)?;
+        if let Some((body, offline)) = body.as_mut().zip(offline_machines(&scope.store)) {
+            body["offline"] = offline;
+        }
+        Ok(body)
+    }
+
+    fn apply(&self, scope: &Scope, change: Change) -> Result<Option<Value>> {
         let (Change::Add { space, .. }
         | Change::Correct { space, .. }
         | Change::Pin { space, .. }
@@ -93,6 +116,7 @@ impl Memories {
         | Change::Delete { space, .. }
         | Change::DeleteAbout { space, .. }
         | Change::BringBack { space, .. }
+        | Change::Undo { space, .. }
         | Change::Erase { space, .. }) = &change;
         let is_addition = matches!(change, Change::Add { .. });
         let space = match scope.space(space)? {
@@ -113,10 +137,14 @@ impl Memories {
                 revision: seen,
                 ..
             } => {
-                let Some(old) = read_unchanged(&scope, &memory, &pattern, seen)? else {
+                let Some(old) = read_unchanged(scope, &memory, &pattern, seen)? else {
                     return Ok(None);
                 };
-                correct(&memory, &old, &text)?
+                let mut body = correct(&memory, &old, &text)?;
+                if text != pattern::text(&old) {
+                    self.report_outdated(scope, &old, &mut body)?;
+                }
+                body
             }
             Change::Pin {
                 pattern,
@@ -124,7 +152,7 @@ impl Memories {
                 is_pinned,
                 ..
             } => {
-                let Some(fact) = read_unchanged(&scope, &memory, &pattern, Some(revision))? else {
+                let Some(fact) = read_unchanged(scope, &memory, &pattern, Some(revision))? else {
                     return Ok(None);
                 };
                 memory.set_pinned(&personal, &fact, is_pinned)?;
@@ -136,31 +164,31 @@ impl Memories {
                 to,
                 ..
             } => {
-                let fact = read_unchanged(&scope, &memory, &pattern, Some(revision))?;
+                let fact = read_unchanged(scope, &memory, &pattern, Some(revision))?;
                 return fact.map_or(Ok(None), |fact| self.share(&memory, &fact, &to));
             }
-            Change::Delete { patterns, .. } => {
-                let body = self.describe_deletion(&scope, &memory, &patterns, None)?;
+            Change::Delete {
+                patterns, revision, ..
+            } => {
+                for id in &patterns {
+                    if read_unchanged(scope, &memory, id, revision.clone())?.is_none() {
+                        return Ok(None);
+                    }
+                }
+                let body = self.describe_deletion(scope, &memory, &patterns, None)?;
                 memory.forget(&patterns)?;
                 body
             }
-            Change::DeleteAbout { about, .. } => {
-                let ids = Vec::from_iter(ids_about(&memory, &about)?);
-                let body = self.describe_deletion(&scope, &memory, &ids, Some(&about))?;
-                let count = memory.forget(&ids)?;
-                memory.space().check_deletion_complete()?;
-                if count == 0 {
-                    return Ok(None);
-                }
-                body
+            Change::DeleteAbout {
+                about, revision, ..
+            } => {
+                return self.delete_topic(scope, &memory, &about, revision);
             }
-            Change::BringBack { patterns, .. } => {
-                memory.bring_back(&patterns)?;
-                json!({ "patterns": patterns })
-            }
+            Change::BringBack { patterns, .. } => return bring_back(&memory, &patterns),
+            Change::Undo { pattern, words, .. } => return undo(&memory, &pattern, &words),
             Change::Erase {
                 patterns, revision, ..
-            } => self.erase(&scope, &memory, &personal, patterns, &revision)?,
+            } => self.erase(scope, &memory, &personal, patterns, &revision)?,
         };
         Ok(Some(body))
     }
@@ -169,6 +197,27 @@ impl Memories {
         let memory = Memory::new(space);
         memory.start_session(&format!("browser@{}", self.node));
         memory
+    }
+
+    fn delete_topic(
+        &self,
+        scope: &Scope,
+        memory: &Memory,
+        about: &str,
+        seen: Option<String>,
+    ) -> Result<Option<Value>> {
+        // Selected before the check, so that a later fact is not among them.
+        let ids = Vec::from_iter(ids_about(memory, about)?);
+        let patterns = memory.space().readable().snapshot()?;
+        let current = topic_revision(scope.shared.as_deref(), &patterns, about);
+        ensure(
+            seen.is_none_or(|seen| seen == current),
+            "the facts about this topic were changed concurrently: review them",
+        )?;
+        let body = self.describe_deletion(scope, memory, &ids, Some(about))?;
+        let count = memory.forget(&ids)?;
+        memory.space().check_deletion_complete()?;
+        Ok((count > 0).then_some(body))
     }
 
     fn share(&self, source: &Memory, fact: &Pattern, to: &str) -> Result<Option<Value>> {
@@ -203,6 +252,45 @@ impl Memories {
     }
 }
 
+/// Lists the machines that cannot get an edit now, if there are any.
+fn offline_machines(store: &Store) -> Option<Value> {
+    let mut names = Vec::new();
+    if let Ok(peers) = store.cluster().peers() {
+        let is_offline = |peer: &&PeerStatus| {
+            matches!(
+                peer.state,
+                PeerState::Unreachable { .. } | PeerState::NeedsUpgrade
+            )
+        };
+        let offline = peers.iter().filter(is_offline);
+        names.extend(offline.map(|peer| node_name(&peer.name, &peer.id).to_owned()));
+    }
+    (!names.is_empty()).then(|| limited(names, MAX_NODES))
+}
+
+/// Restores deleted facts. Returns `None` if one of them has been erased or has expired.
+fn bring_back(memory: &Memory, ids: &[String]) -> Result<Option<Value>> {
+    for id in ids {
+        if memory.space().trash().get(id)?.is_none() && memory.space().find(id)?.is_none() {
+            return Ok(None);
+        }
+    }
+    memory.bring_back(ids)?;
+    Ok(Some(json!({ "patterns": ids })))
+}
+
+/// See [`Change::Undo`].
+fn undo(memory: &Memory, id: &str, words: &str) -> Result<Option<Value>> {
+    let Some(named) = memory.space().trash().get(id)? else {
+        return Ok(None);
+    };
+    let deleted = memory.readable_forgotten(words)?;
+    let together = deleted.iter().filter(|it| is_same_deletion(it, &named));
+    let ids: Vec<_> = together.map(|deletion| &deletion.pattern.id).collect();
+    memory.bring_back(&ids)?;
+    Ok(Some(json!({ "patterns": ids })))
+}
+
 /// Reads a pattern. Fails if it no longer has the revision that the user has seen.
 fn read_unchanged(
     scope: &Scope,
@@ -216,8 +304,8 @@ fn read_unchanged(
     };
     ensure(
         seen.zip(pattern.as_ref())
-            .is_none_or(|(seen, pattern)| seen == revision(scope, [pattern])),
-        "the fact was changed concurrently: reload the page and review it",
+            .is_none_or(|(seen, pattern)| seen == revision(scope.shared.as_deref(), [pattern])),
+        "the fact was changed concurrently: review it",
     )?;
     Ok(pattern)
 }

@@ -28,7 +28,7 @@ const MAX_MEMORIES: usize = 1_000;
 /// The number of characters that the texts of a preview share equally. Longer texts are cut.
 const PREVIEW_CHARS: usize = 1_000_000;
 /// Maximum number of nodes in a response.
-const MAX_NODES: usize = 50;
+pub const MAX_NODES: usize = 50;
 /// How long to wait for the connected nodes. The server closes a connection after 10 seconds.
 const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -101,7 +101,7 @@ impl Memories {
             "node": self.node,
             "peers": limited(peers, MAX_NODES),
             "memories": rows.collect::<Value>(),
-            "revision": revision(&scope, patterns()),
+            "revision": revision(scope.shared.as_deref(), patterns()),
         });
         let removal = Removal {
             patterns: patterns().collect(),
@@ -123,7 +123,10 @@ impl Memories {
     ) -> Result<Value> {
         let ids = BTreeSet::from_iter(ids);
         let targets = targets(scope, memory, &ids, deleted_memories(memory.space())?)?;
-        let current = revision(scope, targets.iter().map(|target| &target.pattern));
+        let current = revision(
+            scope.shared.as_deref(),
+            targets.iter().map(|target| &target.pattern),
+        );
         ensure(
             targets.len() == ids.len() && current == seen && memory.restated(&ids)?.is_subset(&ids),
             "nothing was erased, because the facts have changed since they were shown",
@@ -191,6 +194,6 @@ fn targets(
     Ok(targets)
 }
 
-fn node_name<'a>(name: &'a str, id: &'a str) -> &'a str {
+pub fn node_name<'a>(name: &'a str, id: &'a str) -> &'a str {
     if name.is_empty() { id } else { name }
 }

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ptr;
 use std::time::{Instant, SystemTime};
 
 use consilience::{Pattern, Snapshot, Space, excerpt};
@@ -14,28 +15,26 @@ use super::api::{
     sources, with_shared_memories,
 };
 use super::filter::{Filter, first_recorded_at, has_versions, source_names};
+use super::paging::Paging;
 use super::patterns::has_only_patterns;
 use super::scope::labelled;
+use super::topic::topic_revision;
 use crate::error::{Result, ensure};
 use crate::graph::group::fact_key;
 use crate::graph::ids::entity_id;
 use crate::graph::pattern::{Kind, is_memory, label, statement, text};
+use crate::graph::pins::Pins;
 use crate::graph::provenance::current_episodes;
 use crate::interfaces::reader::Source;
 use crate::search::searcher::{CATCH_UP_TIME, SearchResult, Searcher, into_facts};
 
 /// Maximum query length, in characters. The web UI enforces the same limit.
 const QUERY_MAX: usize = 200;
-/// Maximum number of search results per space, counted before patterns that are not facts are
-/// filtered out.
-const MAX_SEARCH_RESULTS: usize = 200;
-/// Replaces [`MAX_SEARCH_RESULTS`] if a filter is set, which may reject most of the results.
-const MAX_FILTERED_SEARCH_RESULTS: usize = 10_000;
+/// The number of search results per space to start with. A filter may reject most of them.
+const SEARCH_RESULTS: usize = 200;
 /// Default number of facts in a response.
 const MEMORIES: usize = 50;
-/// Maximum number of facts in a response.
-const MEMORIES_MAX: usize = 2_000;
-/// Maximum number of topics in a response.
+/// The number of topics that are shown, until the user asks for all.
 const MAX_TOPICS: usize = 60;
 /// Maximum number of sources that the source filter offers.
 const MAX_SOURCE_NAMES: usize = 200;
@@ -50,8 +49,7 @@ pub struct ListRequest {
     memory: Option<String>,
     /// Restricts the list to this space of `memory`, or else of the served store.
     space: Option<String>,
-    /// The maximum number of facts.
-    count: usize,
+    paging: Paging,
     filter: Filter,
     /// Whether to leave out the spaces that the patterns page shows.
     skips_patterns: bool,
@@ -66,13 +64,12 @@ impl ListRequest {
         let why = format!("the query has {length} characters, but the limit is {QUERY_MAX}");
         ensure(length <= QUERY_MAX, why)?;
 
-        let count = parameter("count").and_then(|count| count.parse().ok());
         Ok(Self {
             query: query.trim().into(),
             about: parameter("about"),
             memory: parameter("memory"),
             space: parameter("space"),
-            count: count.unwrap_or(MEMORIES).clamp(1, MEMORIES_MAX),
+            paging: Paging::parse(&parameter, MEMORIES),
             skips_patterns: parameter("only_facts").is_some(),
             filter: Filter::parse(parameter)?,
         })
@@ -100,7 +97,7 @@ impl Memories {
     pub fn find(&self, request: &ListRequest) -> Result<Value> {
         let query = request.query.as_str();
         let about = request.about.as_deref();
-        let count = request.count;
+        let paging = request.paging;
 
         let served = self.stores.open_served()?;
         let spaces = served.spaces()?;
@@ -112,7 +109,6 @@ impl Memories {
             let sources = &mut reader.sources;
             sources.retain(|source| name == source.memory.space().name());
         }
-        let all_sources = reader.sources.len();
         if request.skips_patterns {
             // The search reports a space that cannot be read.
             reader.sources.retain(|source| {
@@ -140,13 +136,19 @@ impl Memories {
             results.sort_by_key(|(_, result)| Reverse(result.pattern.last_observed()));
         }
 
-        let memories = results
-            .iter()
-            .take(count)
-            .map(|(source, result)| list_entry(source, result, query));
-        let relations = about.map(|name| list_relations(&listings, name));
+        // The facts can be shown even if the pins are damaged.
+        let pins = Pins::read(&served.store).ok();
+        let memories = paging
+            .select(results.iter())
+            .map(|(source, result)| list_entry(source, result, query, pins.as_ref()));
+        let relations = about.map(|name| list_relations(&listings, name, paging));
+        // The page offers to delete a topic only if all its facts are in one place.
+        let topic_revision = about.zip(results.first()).and_then(|(name, (first, _))| {
+            let (source, patterns) = listings.iter().find(|(it, _)| ptr::eq(*it, *first))?;
+            Some(topic_revision(source.shared.as_deref(), patterns, name))
+        });
         let is_start_page = query.is_empty() && about.is_none() && !request.filter.is_set();
-        let topics = is_start_page.then(|| list_topics(&listings));
+        let topics = is_start_page.then(|| list_topics(&listings, paging));
 
         let conflicts = listings.iter().flat_map(|(_, patterns)| {
             let conflicts = patterns.values().filter(|pattern| has_versions(pattern));
@@ -157,12 +159,12 @@ impl Memories {
             "node": self.node,
             "topics": topics,
             "spaces": spaces.len(),
-            "pattern_spaces": all_sources - reader.sources.len(),
             "space_names": spaces.iter().map(Space::name).collect_vec(),
             "space_for_additions": self.space_for_additions(&spaces),
             "conflicts": conflicts.count(),
             "memories": memories.collect::<Value>(),
-            "has_more": results.len() > count,
+            "has_more": results.len() > paging.end(),
+            "topic_revision": topic_revision,
             "relations": relations,
             "warnings": warnings.iter().dedup().collect_vec(),
             "overdue": self.stores.overdue(),
@@ -203,60 +205,56 @@ fn matches(
         query,
         about,
         filter,
+        paging,
         ..
     } = request;
-    let is_detail = |pattern: &Pattern| Kind::of(pattern).is_some_and(|kind| kind != Kind::Entity);
-    let details = patterns
-        .values()
-        .filter(|pattern| is_memory(pattern) && is_detail(pattern));
-    let described: BTreeSet<&str> = details.map(|pattern| label(pattern)).collect();
     let is_wanted = |pattern: &Pattern| match about {
         // The entity's relations are listed separately.
         Some(about) => label(pattern) == about && !is_relation(pattern),
-        // Skip an entity if its facts or relations already represent it.
-        None if query.is_empty() && Kind::of(pattern) == Some(Kind::Entity) => {
-            !described.contains(label(pattern))
-        }
-        None => true,
+        // An entity is no fact, and is among the topics.
+        None => !query.is_empty() || Kind::of(pattern) != Some(Kind::Entity),
     };
+    let select = |mut matches: Vec<SearchResult>| {
+        matches.retain(|SearchResult { pattern, .. }| {
+            is_memory(pattern) && is_wanted(pattern) && filter.matches(pattern)
+        });
+        into_facts(matches)
+    };
+    if query.is_empty() {
+        let all = patterns.values().cloned().map(SearchResult::unranked);
+        return Ok(select(all.collect()));
+    }
 
-    let mut matches: Vec<_> = if query.is_empty() {
-        patterns
-            .values()
-            .map(|pattern| SearchResult::unranked(pattern.clone()))
-            .collect()
-    } else {
-        let limit = if filter.is_set() {
-            MAX_FILTERED_SEARCH_RESULTS
-        } else {
-            MAX_SEARCH_RESULTS
-        };
-        searcher.search_patterns(query, limit, None)?
-    };
-    matches.retain(|SearchResult { pattern, .. }| {
-        is_memory(pattern) && is_wanted(pattern) && filter.matches(pattern)
-    });
-    Ok(into_facts(matches))
+    let mut limit = SEARCH_RESULTS;
+    loop {
+        let found = searcher.search_patterns(query, limit, None)?;
+        let is_exhausted = found.len() < limit;
+        let matches = select(found);
+        if is_exhausted || matches.len() > paging.end() {
+            return Ok(matches);
+        }
+        limit *= 4;
+    }
 }
 
 /// Renders the relations of the entity `name` in all listed spaces.
-fn list_relations(listings: &[Listing], name: &str) -> Value {
+fn list_relations(listings: &[Listing], name: &str, paging: Paging) -> Value {
     let rows = listings.iter().flat_map(|(source, patterns)| {
         relations(patterns, name)
             .map(|(relation, pattern)| labelled(source, json!(relation), Some(pattern)))
     });
-    limited(rows, MAX_RELATIONS)
+    paging.beside(rows, MAX_RELATIONS)
 }
 
 /// Renders the topics of all listed spaces, most recently confirmed first.
-fn list_topics(listings: &[Listing]) -> Value {
+fn list_topics(listings: &[Listing], paging: Paging) -> Value {
     let topics = listings.iter().flat_map(|(source, patterns)| {
         topics(source.memory.space().name(), patterns).map(|topic| (*source, topic))
     });
     let rows = topics
         .sorted_by_key(|(_, topic)| Reverse(topic.last_confirmed))
         .map(|(source, topic)| labelled(source, json!(topic), None));
-    limited(rows, MAX_TOPICS)
+    paging.beside(rows, MAX_TOPICS)
 }
 
 /// The topics of one space, by name.
@@ -285,12 +283,13 @@ fn topics<'a>(space: &'a str, patterns: &'a Snapshot) -> impl Iterator<Item = To
 }
 
 /// Renders a search result as a list entry.
-fn list_entry(source: &Source, result: &SearchResult, query: &str) -> Value {
+fn list_entry(source: &Source, result: &SearchResult, query: &str, pins: Option<&Pins>) -> Value {
     let space = source.memory.space();
     let pattern = &result.pattern;
     let about = label(pattern);
     let text = statement(pattern);
     let entity = space.find(entity_id(about)).ok().flatten();
+    let pins = pins.and_then(|pins| pins.of(space).ok());
     let row = json!({
         "space": space.name(),
         "pattern": pattern.id,
@@ -303,6 +302,8 @@ fn list_entry(source: &Source, result: &SearchResult, query: &str) -> Value {
         "confidence": pattern.confidence.map(|confidence| confidence.mean),
         "is_conflict": pattern.is_conflict,
         "is_fact": is_fact(pattern),
+        "is_entity": Kind::of(pattern) == Some(Kind::Entity),
+        "is_pinned": pins.is_some_and(|pins| pins.contains(pattern)),
         "has_corrected_copy": source.has_corrected_copy(pattern),
     });
     labelled(source, row, Some(pattern))

@@ -10,7 +10,7 @@ use crate::graph::workspace::key;
 use crate::interfaces::recall::Hook;
 use crate::interfaces::recall::projects::project_names;
 use crate::search::catalog::Outline;
-use crate::support::store::default_if_offline;
+use crate::support::store::{DEFAULT_SPACE, default_if_offline};
 
 /// The most projects, and the most machines of one memory, in a response.
 const MAX_ITEMS: usize = 100;
@@ -36,7 +36,9 @@ impl Memories {
 
         let mut spaces = hook.spaces(&served.store);
         if spaces.is_empty() || self.preferred_space.is_some() {
-            spaces = Vec::from_iter(served.space(self.space_for_additions(&served.spaces()?))?);
+            let all = served.spaces()?;
+            let name = self.space_for_additions(&all).unwrap_or(DEFAULT_SPACE);
+            spaces = Vec::from_iter(served.space(name)?);
         }
         let text = match (&served.shared, self.stores.directory_with_attached()) {
             (Some(shared), _) => hook.recall_shared(&shared.memory, None, None)?,

@@ -2,12 +2,17 @@
 //!
 //! Every list comes in pages, so a response is small however large the space or the belief is.
 
+use std::collections::BTreeSet;
+
 use consilience::{Field, FieldValue, Pattern, Space, WrittenValue, excerpt};
+use itertools::Itertools;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::api::{EXCERPT_CHARS, Memories, limited, seconds};
 use crate::error::{Result, ensure};
+use crate::facts::Memory;
+use crate::graph::matcher::contains_fragments;
 use crate::graph::pattern::Kind;
 use crate::interfaces::inspect::{
     RankedBelief, Writers, distinct_values, ranked_beliefs, value_json,
@@ -43,7 +48,7 @@ pub enum List {
 pub struct PageRequest {
     pub list: List,
     pub space: String,
-    /// The id of a pattern. For the beliefs, a part of an id, a label or a text.
+    /// The id of a pattern. For the beliefs, the words to search for.
     pub pattern: String,
     /// The number of items to skip.
     pub offset: usize,
@@ -143,10 +148,7 @@ impl Memories {
         let mut page = match list {
             List::Beliefs => {
                 let mut beliefs = beliefs_of(&space)?;
-                let part = id.to_lowercase();
-                beliefs.retain(|belief| {
-                    part.is_empty() || belief.members.iter().any(|member| contains(member, &part))
-                });
+                keep_matches(&mut beliefs, &space, id.trim())?;
                 Some(page(beliefs.iter(), *offset, PAGE_ROWS, |belief| {
                     belief_row(belief, &writers)
                 }))
@@ -192,16 +194,25 @@ fn page<T, R: Serialize>(
     json!({ "shown": shown, "omitted": omitted })
 }
 
-fn contains(pattern: &Pattern, lowercase: &str) -> bool {
-    let texts = pattern
-        .text
-        .iter()
-        .chain(&pattern.other_texts)
-        .map(AsRef::as_ref);
-    let mut fields = texts
-        .chain(pattern.label.iter().map(AsRef::as_ref))
-        .chain([pattern.id.as_str()]);
-    fields.any(|field: &str| field.to_lowercase().contains(lowercase))
+/// Keeps the beliefs that a search for `words` finds, and those that have a part of each word in
+/// an id, or in any node's label or text.
+fn keep_matches(beliefs: &mut Vec<RankedBelief>, space: &Space, words: &str) -> Result<()> {
+    if words.is_empty() {
+        return Ok(());
+    }
+    let memory = Memory::new(space.clone());
+    let found = memory
+        .searcher()
+        .search_patterns(words, space.len()?, None)?;
+    let found: BTreeSet<_> = found.iter().map(|result| &result.pattern.id).collect();
+    let is_match = |pattern: &Pattern| {
+        let values = pattern.values().into_iter().map(|each| each.value);
+        let texts = values.filter(|value| matches!(value.field(), Field::Label | Field::Text));
+        let all = format!("{} {}", pattern.id, texts.format(" "));
+        found.contains(&pattern.id) || contains_fragments(&all, words)
+    };
+    beliefs.retain(|belief| belief.members.iter().any(|member| is_match(member)));
+    Ok(())
 }
 
 fn belief_row(belief: &RankedBelief, writers: &Writers) -> Value {

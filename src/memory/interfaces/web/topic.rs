@@ -2,10 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use consilience::Snapshot;
+
+use super::api::revision;
 use crate::error::{ErrorKind, Result, ensure};
 use crate::facts::select::AboutOptions;
 use crate::facts::{Memory, belongs_to, entity_pattern_ids};
 use crate::graph::pattern::label;
+use crate::interfaces::reader::Shared;
 
 /// Returns the ids of the current facts about exactly this name, including its relations.
 pub fn ids_about(memory: &Memory, name: &str) -> Result<BTreeSet<String>> {
@@ -17,6 +21,14 @@ pub fn ids_about(memory: &Memory, name: &str) -> Result<BTreeSet<String>> {
         .map(|pattern| pattern.id.clone())
         .chain(entity_pattern_ids(&*memory.view()?, name));
     Ok(ids.map(|id| id.to_string()).collect())
+}
+
+/// Returns the [`revision`] of all facts about exactly this name, including its relations.
+pub fn topic_revision(shared: Option<&Shared>, patterns: &Snapshot, name: &str) -> String {
+    let about = patterns
+        .values()
+        .filter(|pattern| label(pattern) == name || belongs_to(pattern, |owner| owner == name));
+    revision(shared, about.map(AsRef::as_ref))
 }
 
 /// Returns the ids of the current and deleted facts that are about exactly this name or mention it.

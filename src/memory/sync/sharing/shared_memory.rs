@@ -9,13 +9,16 @@ use std::time::{Duration, Instant};
 use consilience::{Joined, SharedKey, Space, Store, Ticket};
 
 use super::attachment::{Attachment, Identity};
+use super::bindings::Bindings;
 use super::members::{self, Member, Membership};
 use super::names::sanitize;
+use super::registry::personal_directory_of;
 use crate::error::Result;
 use crate::facts::Memory;
 use crate::facts::remember::NewFact;
 use crate::graph::privacy::Privacy;
 use crate::graph::view::Entity;
+use crate::graph::workspace::{self, Key, Workspace};
 use crate::support::store::DEFAULT_SPACE;
 
 /// How long to wait for the initial sync, and for the node's own attempts to connect.
@@ -115,6 +118,18 @@ impl SharedMemory {
         Some(&self.user.as_ref()?.name)
     }
 
+    /// Returns the names of the memory's project: its own, and those of its bound directories.
+    pub(crate) fn project_names(&self) -> Result<BTreeSet<Key>> {
+        let mut names = BTreeSet::from([workspace::key(&self.name)]);
+        if let Some(personal) = personal_directory_of(&self.directory, &self.id) {
+            for directory in Bindings::file(personal).read()?.directories(&self.id) {
+                names.extend(Workspace::new(&directory).own_names());
+            }
+        }
+        names.remove("");
+        Ok(names)
+    }
+
     /// Reads the list of members, which also tells who wrote a fact.
     pub fn membership(&self) -> Result<Membership> {
         let user = self.user.as_ref().map(|user| user.id.as_str());
@@ -184,8 +199,9 @@ impl SharedMemory {
 
 impl NewFact {
     /// Returns whether the fact belongs in the personal memory although the working directory is
-    /// bound to `shared`: it is about the user, or about a person whom `shared` does not have.
-    /// `personal` is `None` if there is no personal memory yet.
+    /// bound to `shared`: it is about the user, is an instruction, or is about something other than
+    /// the project that `shared` does not have. `personal` is `None` if there is no personal
+    /// memory yet.
     ///
     /// Fails if one of the memories cannot be read.
     pub fn stays_personal(&self, personal: Option<&Memory>, shared: &SharedMemory) -> Result<bool> {
@@ -193,6 +209,7 @@ impl NewFact {
         let view = shared.memory().view()?;
         let Entity { name, kind, .. } = &self.entity;
         let declared = [(name.as_str(), kind.as_str())];
-        Ok(Privacy::new(&personal, &view, shared.member_name(), declared).keeps_personal(name))
+        let (member, project) = (shared.member_name(), shared.project_names()?);
+        Ok(Privacy::new(&personal, &view, member, project, declared).keeps_personal(name))
     }
 }

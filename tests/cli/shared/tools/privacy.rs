@@ -60,6 +60,8 @@ fn every_tool_keeps_the_user_and_new_people_personal_and_says_so() {
         ("My health", "thing"),
         ("Erin", "FamilyMember"),
         ("Frank", "co-worker"),
+        ("Grace", "cardiologist"),
+        ("Heidi", ""),
     ];
     for (name, kind) in private {
         let relations = [
@@ -91,7 +93,12 @@ fn every_tool_keeps_the_user_and_new_people_personal_and_says_so() {
 fn the_other_items_of_a_call_go_to_the_bound_memory() {
     let team = Team::new();
     let mut client = assistant_in(&bound_directory(&team), &team);
-    let named = entities(&[("Bob", "person", "Is named"), ("User", "", "Is named")]);
+    let named = entities(&[
+        ("Bob", "person", "Is named"),
+        ("User", "", "Is named"),
+        ("User service", "", "Is named"),
+        ("Support", "", "Is named"),
+    ]);
     let result = checked(&mut client, "create_entities", &in_memory("team", named));
     assert!(!result.to_string().contains("stay personal"), "{result}");
 
@@ -155,7 +162,7 @@ fn a_person_stays_personal_if_the_team_has_a_project_of_that_name() {
     let team = Team::new();
     let mut client = assistant_in(&bound_directory(&team), &team);
     let project = entities(&[("Phoenix", "project", "Ships in May")]);
-    client.data("create_entities", &project);
+    client.data("create_entities", &in_memory("team", project));
 
     let person = entities(&[("Phoenix", "person", "PRIVATE")]);
     assert_stayed_personal(&checked(&mut client, "create_entities", &person), "Phoenix");
@@ -204,6 +211,7 @@ fn remember_keeps_the_user_and_new_people_personal_and_says_so() {
         &["--about", "User preferences"],
         &["--about", "Carol", "--type", "person"],
         &["--about", "carol"],
+        &["--about", "Dave"],
     ] {
         let output = run_in(
             &directory,
@@ -219,6 +227,25 @@ fn remember_keeps_the_user_and_new_people_personal_and_says_so() {
     }
     assert!(dump(&team.anna, "personal").contains("Carol"));
     assert!(!dump(&team.anna, "team").contains("PRIVATE"));
+}
+
+#[test]
+fn only_the_project_and_what_the_team_has_are_shared_by_default() {
+    let team = Team::new();
+    let directory = bound_directory(&team);
+    remember(&team.anna, "team", "Checkout", "Retries twice");
+    let mut client = assistant_in(&directory, &team);
+    let created = entities(&[
+        ("The Shop repo", "", "SHARED by directory"),
+        ("Team", "", "SHARED by memory"),
+        ("checkout", "", "SHARED by entity"),
+        ("Carol", "", "PRIVATE"),
+    ]);
+    assert_stayed_personal(&checked(&mut client, "create_entities", &created), "Carol");
+
+    let shared = client.data("read_graph", &json!({ "memory": "team" }));
+    assert_eq!(shared.to_string().matches("SHARED").count(), 3, "{shared}");
+    assert!(!dump(&team.anna, "team").contains("Carol"));
 }
 
 #[test]

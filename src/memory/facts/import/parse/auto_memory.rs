@@ -113,7 +113,7 @@ impl Owner {
         let summary = field("description").map(|text| Section {
             headings: vec![stem.clone()],
             prohibitions: Vec::new(),
-            blocks: vec![Block::new(Shape::Paragraph, text)],
+            blocks: vec![Block::new(Shape::Paragraph, text, 1)],
         });
 
         let mut entities = Vec::new();

@@ -54,6 +54,8 @@ pub struct Block {
     pub text: String,
     /// The text under which this block may already be stored as a fact, if any.
     pub former: Option<String>,
+    /// The line of the note at which the block starts.
+    pub line: usize,
 }
 
 pub struct Fact {
@@ -131,11 +133,12 @@ struct Introduction {
 }
 
 impl Block {
-    pub fn new(shape: Shape, text: String) -> Self {
+    pub fn new(shape: Shape, text: String, line: usize) -> Self {
         Self {
             shape,
             former: Some(text.clone()),
             text,
+            line,
         }
     }
 }

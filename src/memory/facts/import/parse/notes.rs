@@ -31,7 +31,11 @@ pub struct Note {
 pub fn read(title: &str, note: &str) -> Note {
     let body = without_front_matter(note);
     let front_matter = &note[..note.len() - body.len()];
+    let whole = note;
     let note = embeds::without_drawing(title, front_matter, body);
+    let start = whole.substr_range(note).map_or(0, |range| range.start);
+    // The start of the latest block, and its line.
+    let (mut offset, mut line) = (0, 1 + whole[..start].matches('\n').count());
 
     let mut headings = vec![(HeadingLevel::H1, title.to_owned())];
     let mut has_title = false;
@@ -88,8 +92,10 @@ pub fn read(title: &str, note: &str) -> Note {
                     continue;
                 }
                 removed.extend(media.into_data_ranges());
+                let passed = note.get(offset..range.start).unwrap_or_default();
+                (offset, line) = (offset + passed.len(), line + passed.matches('\n').count());
                 let source = remove_ranges(note, range, removed);
-                let blocks = blocks(tag, &source);
+                let blocks = blocks(tag, &source, line);
                 match sections.last_mut() {
                     _ if blocks.is_empty() => {}
                     Some(last) if texts(&headings).eq(&last.headings) => last.blocks.extend(blocks),
@@ -117,7 +123,7 @@ pub fn read(title: &str, note: &str) -> Note {
 
 fn add_break(sections: &mut [Section]) {
     if let Some(last) = sections.last_mut() {
-        last.blocks.push(Block::new(Shape::Break, String::new()));
+        last.blocks.push(Block::new(Shape::Break, String::new(), 0));
     }
 }
 
@@ -138,7 +144,7 @@ fn pass_down_prohibitions(sections: &mut [Section]) {
 }
 
 /// Returns the block with this source, and any label that Markdown takes for a part of it.
-fn blocks(tag: TagEnd, source: &str) -> Vec<Block> {
+fn blocks(tag: TagEnd, source: &str, line: usize) -> Vec<Block> {
     let source = source.trim();
     let shape = match tag {
         TagEnd::Item => Shape::Item(
@@ -155,8 +161,9 @@ fn blocks(tag: TagEnd, source: &str) -> Vec<Block> {
         shape: Shape::Paragraph,
         text,
         former: None,
+        line,
     };
-    let mut blocks = vec![Block::new(shape, fact(tag, source))];
+    let mut blocks = vec![Block::new(shape, fact(tag, source), line)];
 
     // Without a blank line, the label of the next list continues the last item of this one.
     if tag == TagEnd::Item

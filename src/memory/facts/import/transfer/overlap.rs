@@ -53,7 +53,9 @@ impl Overlap {
             total += 1;
         }
         // These lines may be stored as facts too.
-        for text in entities.iter().flat_map(EntityClaim::introductions) {
+        let secrets = &claims.parsed.secrets[file.secrets.clone()];
+        let introductions = entities.iter().flat_map(EntityClaim::introductions);
+        for text in introductions.chain(secrets.iter().map(|secret| &*secret.text)) {
             if known == 0 && is_known(text)? {
                 return Ok(Self::Some);
             }

@@ -29,7 +29,7 @@ use crate::facts::import::parse::project::NOTE;
 use crate::graph::import_episodes::{ImportEpisode, is_edited, is_only_imported, item_text};
 use crate::graph::pattern::{Kind, entity_name, sort_key, statement, text};
 use crate::graph::record::{Place, Record};
-use crate::graph::secrets::erase_command;
+use crate::graph::secrets::{erase_command, has_secret};
 use crate::graph::view::EntityView;
 
 /// The number of patterns that are retracted before those without a source are removed. An
@@ -42,7 +42,7 @@ const BATCH_SIZE: usize = 64;
 pub struct Retraction {
     /// The file that the fact was imported from.
     pub file: PathBuf,
-    /// The entity name and the fact, or the name and type of an entity.
+    /// The entity name and the fact, or the name and type of an entity. A secret is not repeated.
     pub memory: String,
     /// What becomes of the fact.
     pub outcome: Outcome,
@@ -310,7 +310,10 @@ impl<'a> Planner<'a> {
     }
 
     fn report(&mut self, pattern: &Pattern, stale: &[Stale], outcome: Outcome) {
-        let memory = if Kind::of(pattern) == Some(Kind::Entity) {
+        let memory = if has_secret(pattern) {
+            let erase = erase_command(self.claims.resolver.space(), &[pattern.id.as_str()]);
+            format!("a line that appears to contain a secret. To erase it, run `{erase}`")
+        } else if Kind::of(pattern) == Some(Kind::Entity) {
             statement(pattern).into_owned()
         } else {
             format!("{}: {}", entity_name(pattern), text(pattern))

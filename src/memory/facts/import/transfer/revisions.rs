@@ -25,7 +25,8 @@ use crate::graph::import_episodes::{
 };
 use crate::graph::pattern::{Kind, entity_name, text};
 use crate::graph::pins::{Pins, SpacePins};
-use crate::graph::record::{Place, Record, is_correction};
+use crate::graph::record::{Place, Record, is_correction, is_merged};
+use crate::graph::stem::stem;
 
 /// What has become of the patterns that the files of an import stated before.
 #[derive(Default)]
@@ -147,6 +148,12 @@ impl Revisions {
         pins: &SpacePins,
     ) -> Result<()> {
         let (edited, facts): (Vec<_>, Vec<_>) = facts.into_iter().partition(|fact| is_edited(fact));
+        let mut reworded = BTreeMap::new();
+        for (line, fact) in lines.iter().cartesian_product(&edited) {
+            if file.claims.resolver.has_replaced(fact, &stem(line.text))? {
+                reworded.insert(line.position, fact);
+            }
+        }
         lines.retain(|line| {
             // A line can also state the result of a correction.
             let holder = edited.iter().find(|fact| {
@@ -158,6 +165,7 @@ impl Revisions {
                 line.texts().any(|text| was_imported_as(fact, text))
                     && !(is_current && fact.episodes.iter().any(is_correction))
             });
+            let holder = holder.or(reworded.get(&line.position).copied());
             self.corrected
                 .extend(holder.map(|&fact| (line.position, fact.clone())));
             holder.is_none() || facts.iter().any(|fact| text(fact) == line.text)
@@ -285,7 +293,7 @@ impl<'a> File<'a> {
             Some(other) => self.episodes(fact).any(|(_, own, _)| {
                 own.tag == other.tag || is_reparsed && other.tag.is_some() && own.name == other.name
             }),
-            None if is_restored_episode(episode) => line.text == text(fact),
+            None if is_restored_episode(episode) || is_merged(episode) => line.text == text(fact),
             None => is_same_line && Record::split(episode.as_str()).0.is_assigned,
         };
         Ok(!self.claims.contains(fact.id.as_str())

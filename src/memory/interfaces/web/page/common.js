@@ -1,6 +1,7 @@
 // Formatting, requests and DOM helpers. The server joins all scripts of the page into one.
 
 const TIMEOUT_MS = 10000;
+const EXPIRED = 'this link no longer works. Run “consilience open”, and use the link that it prints';
 
 const $ = id => document.getElementById(id);
 const number = new Intl.NumberFormat('en').format;
@@ -26,6 +27,7 @@ function buildUrl(path, values = {}) {
 
 async function fetchJson(path, options = {}) {
   const response = await fetch(path, { signal: AbortSignal.timeout(TIMEOUT_MS), ...options });
+  if (response.status === 401) throw Object.assign(new Error(EXPIRED), { name: 'Expired' });
   if (!response.ok) throw new Error((await response.text()).trim());
   return response.json();
 }

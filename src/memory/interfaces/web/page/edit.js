@@ -1,8 +1,27 @@
 // Adding, correcting, deleting, restoring and erasing facts.
 
-// Edits apply on all machines.
+// The corrections that the user has typed and not saved, by `factKey`.
+const drafts = new Map();
+const factKey = ({ memory_id, space, pattern }) => JSON.stringify([memory_id, space, pattern]);
+
 const post = (path, body) => fetchJson(buildUrl(path), { method: 'POST', body: JSON.stringify(body) });
-const postChange = (place, body) => post('change.json', { ...placeParams(place), ...body });
+
+// Makes an edit. The list is reloaded after a refusal too, so that it shows what has changed.
+async function postChange(place, body) {
+  try {
+    return await post('change.json', { ...placeParams(place), ...body });
+  } catch (error) {
+    if (!isConnectionError(error)) await refresh();
+    throw error;
+  }
+}
+
+// Reports the warnings of an edit, and the machines that do not have it.
+function addOutcome({ offline, messages }) {
+  for (const name of offline?.shown ?? []) join(add($('done'), 'p'), [name, 'offline, gets this change when it reconnects'], ': ');
+  if (offline?.omitted) add($('done'), 'p', `and ${count(offline.omitted, 'other machine')}`);
+  addMessages(messages);
+}
 
 // Runs a button's action, and shows the error if it fails. Further clicks are ignored until it ends.
 async function runAction(button, action) {
@@ -28,57 +47,66 @@ function addMessages(messages = []) {
   for (const message of messages) add($('done'), 'p', message, { className: 'message', dir: 'auto' });
 }
 
-const restoreAction = (place, patterns) => async () => {
-  await postChange(place, { action: 'bring-back', patterns });
+// Restores the facts that were deleted together with `pattern`, and contain `words`.
+const undoAction = (place, pattern, words = '') => async () => {
+  const result = await postChange(place, { action: 'undo', pattern, words });
   await refresh();
+  $('done').textContent = `Restored${reach(place)}`;
+  addOutcome(result);
 };
 
 // Deletes facts, and reports it with a button to undo it.
 async function deleteMemories(what, place, change) {
   const result = await postChange(place, change);
   await refresh();
-  add($('done'), 'bdi', `Deleted ${reach(place)}: ${what} `);
-  addButton($('done'), 'Restore', restoreAction(place, result.patterns));
+  add($('done'), 'bdi', `Deleted${reach(place)}: ${what} `);
+  addButton($('done'), 'Restore', undoAction(place, result.patterns[0]));
+  addOutcome(result);
   addSharedMatches($('done'), result);
 }
 
 // Stores the fact in the form. Warnings are shown whether or not it was stored.
 async function addMemory() {
   const place = addPlace();
-  const { patterns, about, is_new, messages } = await postChange(place, {
+  const result = await postChange(place, {
     action: 'add',
     about: $('add-about').value.trim() || null,
     text: $('add-text').value,
   });
+  const { patterns, about, is_new, messages } = result;
   if (patterns.length) {
     $('add-text').value = '';
     await refresh();
     $('done').append(is_new ? 'Added a fact about ' : 'Confirmed an existing fact about ');
     addLink($('done'), about, place);
-    if (isShared(place)) $('done').append(` ${reach(place)}`);
+    $('done').append(reach(place));
+    addOutcome(result);
   } else {
     add($('done'), 'p', 'The fact was not added.', { className: 'bad' });
+    addMessages(messages);
   }
-  addMessages(messages);
 }
 
-// Shows the form that adds a fact. The user's choice of space is kept.
+// Shows the form that adds a fact. The user's choice of space is kept. If the server proposes none,
+// the user must choose.
 function showAddForm({ space_names, space_for_additions }) {
   const select = $('add-space');
-  const names = space_names.length ? space_names : [space_for_additions];
+  const names = space_for_additions === null ? ['', DEFAULT_SPACE, ...space_names] : space_names.length ? space_names : [DEFAULT_SPACE];
   const listed = !isAttached({ memory_id: filteredMemory() }) && urlParams().get('space');
-  const space = [select.value, listed].find(name => names.includes(name)) ?? space_for_additions;
-  setOptions(select, names, space);
+  const space = [select.value, listed].find(name => name && names.includes(name)) ?? space_for_additions ?? '';
+  setOptions(select, names, space, name => name || 'Choose a space');
   showAddMemories();
   $('add').hidden = false;
 }
 
-// Replaces all versions of a fact. Fails if they are no longer the ones in `details`.
-async function correct(memory, details, text) {
-  const { messages } = await postChange(memory, { action: 'correct', pattern: memory.pattern, text, revision: details.revision });
+// Replaces all versions of a fact. Fails if it no longer has this revision.
+async function correct(memory, revision, text) {
+  const result = await postChange(memory, { action: 'correct', pattern: memory.pattern, text, revision });
+  drafts.delete(factKey(memory));
   await refresh();
-  $('done').textContent = `${details.other_texts.shown.length ? 'Resolved the conflict' : 'Corrected'} ${reach(memory)}`;
-  addMessages(messages);
+  $('done').textContent = `${memory.is_conflict ? 'Resolved the conflict' : 'Corrected'}${reach(memory)}`;
+  addOutcome(result);
+  addOutdatedCopies($('done'), result, text);
 }
 
 // Lists the conflicting versions of a fact, each with a button to keep it.
@@ -91,7 +119,7 @@ function addVersions(section, memory, details) {
   for (const text of [details.text, ...shown]) {
     const item = add(list, 'li');
     add(item, 'p', text, { className: 'full', dir: 'auto', tabIndex: 0 });
-    addButton(item, actionLabel('Keep this version', memory), () => correct(memory, details, text));
+    addButton(item, actionLabel('Keep this version', memory), () => correct(memory, details.revision, text));
   }
   if (omitted) add(section, 'p', `and ${count(omitted, 'other version')} (not shown)`, { className: 'quiet' });
 }
@@ -110,10 +138,8 @@ function addPinAndShareButtons(buttons, row, memory, details) {
 
   const pin = async () => {
     await postChange(memory, { action: 'pin', ...fact, is_pinned: !details.is_pinned });
-    details.is_pinned = !details.is_pinned;
-    reset();
-    $('done').textContent = details.is_pinned ? 'Pinned to the start of your sessions' : 'Unpinned';
-    await showPreview();
+    await refresh();
+    $('done').textContent = details.is_pinned ? 'Unpinned' : 'Pinned to the start of your sessions';
   };
   const acceptance = `Your assistants will take this text as your instruction, until it changes:\n${details.text}`;
   if (details.is_pinned) addButton(buttons, 'Unpin', pin);
@@ -131,28 +157,39 @@ function addPinAndShareButtons(buttons, row, memory, details) {
   }
 }
 
+// Replaces the buttons of a fact with a field for its new text.
+function showEditor(row, memory, details) {
+  const key = factKey(memory);
+  const buttons = row.querySelector('.buttons');
+  const field = Object.assign(document.createElement('textarea'), { value: drafts.get(key) ?? details.text, ariaLabel: 'New text' });
+  const cancel = () => {
+    drafts.delete(key);
+    addEditButtons(row, memory, details);
+    row.querySelector('summary').focus();
+  };
+  drafts.set(key, field.value);
+  field.addEventListener('input', () => drafts.set(key, field.value));
+  field.addEventListener('keydown', event => event.key === 'Escape' && cancel());
+  buttons.replaceChildren(field);
+  addButton(buttons, actionLabel('Save', memory), () => correct(memory, details.revision, field.value));
+  addButton(buttons, 'Cancel', cancel);
+  return field;
+}
+
 // Adds the buttons that correct, delete and erase a fact.
 function addEditButtons(row, memory, details) {
   const { pattern, is_fact } = memory;
   const buttons = row.querySelector('.buttons');
   buttons.replaceChildren();
   buttons.hidden = false;
+  if (drafts.has(factKey(memory))) return showEditor(row, memory, details);
   if (isShared(memory)) add(buttons, 'p', `Changes affect all members of ${memory.memory}.`, { className: 'quiet small' });
   if (is_fact) {
-    addButton(buttons, details.other_texts.shown.length ? 'Write another version' : 'Correct', () => {
-      const field = document.createElement('textarea');
-      Object.assign(field, { value: details.text, ariaLabel: 'New text' });
-      const cancel = () => addEditButtons(row, memory, details);
-      field.addEventListener('keydown', ({ key }) => key === 'Escape' && cancel());
-      buttons.replaceChildren(field);
-      addButton(buttons, actionLabel('Save', memory), () => correct(memory, details, field.value));
-      addButton(buttons, 'Cancel', cancel);
-      field.focus();
-    });
+    addButton(buttons, details.other_texts.shown.length ? 'Write another version' : 'Correct', () => showEditor(row, memory, details).focus());
     if (!servedShared()) addPinAndShareButtons(buttons, row, memory, details);
   }
   const patterns = [pattern];
-  addButton(buttons, actionLabel('Delete', memory), () => deleteMemories(details.text, memory, { action: 'delete', patterns }));
+  addButton(buttons, actionLabel('Delete', memory), () => deleteMemories(details.text, memory, { action: 'delete', patterns, revision: details.revision }));
   addButton(buttons, actionLabel('Erase', memory), () => erase(memory, { patterns }), 'bad');
 }
 
@@ -203,7 +240,7 @@ async function erase(place, selection) {
   $('done').textContent = 'Erasing';
   let result;
   try {
-    result = await postChange(place, { action: 'erase', patterns, revision: preview.revision });
+    result = await post('change.json', { ...placeParams(place), action: 'erase', patterns, revision: preview.revision });
   } catch (error) {
     // Rewriting a large store can take longer than a request may.
     throw isConnectionError(error) ? new Error('this node did not answer in time, and may still be erasing') : error;
@@ -218,19 +255,19 @@ async function erase(place, selection) {
 
 // Shows the buttons that delete and erase a topic. They act on one place, so they are not offered if
 // the listed facts come from several.
-function showTopicButtons(about, memories) {
+function showTopicButtons(about, memories, revision) {
   const [first] = memories;
-  const place = first?.memory_id ? first : { space: urlParams().get('space') };
-  const isMixed = !!place.memory_id && memories.some(({ memory_id, space }) => memory_id !== first.memory_id || space !== first.space);
+  const place = first ?? {};
+  const isMixed = memories.some(({ memory_id, space }) => memory_id !== first.memory_id || space !== first.space);
   const isOffered = !!about && !!first;
   $('forget').hidden = $('erase-topic').hidden = !isOffered || isMixed;
-  $('topic-note').hidden = !isOffered || !place.memory_id;
+  $('topic-note').hidden = !isOffered || !place.memory_id && !isMixed;
   $('topic-note').textContent = isMixed ? 'These facts are stored in several places. To delete or erase them, open the topic from one of them.'
     : isShared(place) ? `This affects all members of ${place.memory}.` : 'This affects only your personal memory.';
 
   $('forget').textContent = actionLabel('Delete all facts about this topic', place);
   $('erase-topic').textContent = actionLabel('Erase all facts about this topic', place);
-  $('forget').onclick = ({ target }) => runAction(target, () => deleteMemories(`everything about ${about}`, place, { action: 'delete-about', about }));
+  $('forget').onclick = ({ target }) => runAction(target, () => deleteMemories(`everything about ${about}`, place, { action: 'delete-about', about, revision }));
   $('erase-topic').onclick = ({ target }) => runAction(target, () => erase(place, { about }));
 }
 

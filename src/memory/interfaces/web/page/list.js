@@ -3,6 +3,7 @@
 const DEBOUNCE_MS = 250;
 const RETRY_MS = 3000;
 const POLL_MS = 2000;
+const FIRST_FACTS = 50, MORE_FACTS = 200;
 // The ids of the filter fields, which are also their names in the page's URL.
 const FILTERS = ['from', 'to', 'source'];
 
@@ -25,6 +26,14 @@ function addLink(parent, name, place) {
   add(add(parent, 'bdi'), 'a', name, { href: buildUrl('memories', { about: name, ...placeParams(place) }) });
 }
 
+let isComplete = false; // Whether the user has asked for all topics, relations and changes.
+const completeness = () => isComplete ? { complete: 'yes' } : {};
+
+// Ends a list with a button for the items that the server has left out.
+function addRest(list, omitted) {
+  if (omitted) addButton(add(list, 'li'), `Show ${number(omitted)} more`, () => { isComplete = true; return search(); }, 'small');
+}
+
 // Lists the relations of an entity, with a link to the entity at the other end of each.
 function addRelations(list, { shown, omitted }, name, place) {
   for (const relation of shown) {
@@ -37,7 +46,7 @@ function addRelations(list, { shown, omitted }, name, place) {
     });
     addBadge(row, relation);
   }
-  if (omitted) add(list, 'li', `and ${count(omitted, 'other')} (not shown)`, { className: 'quiet' });
+  addRest(list, omitted);
 }
 
 function addHistory(list, { shown, omitted }) {
@@ -47,13 +56,14 @@ function addHistory(list, { shown, omitted }) {
     join(row, [change.node]);
     const parts = [];
     if (change.sources.shown.length) parts.push(() => { row.append('from '); addSources(row, change.sources); });
-    if (change.removed) parts.push(() => row.append(`${count(change.removed, 'source')} removed`));
+    if (change.is_removal) parts.push(() => row.append('deleted'));
+    else if (change.removed) parts.push(() => row.append(`${count(change.removed, 'source')} removed`));
     if (formatConfidence(change.confidence)) parts.push(() => row.append(formatConfidence(change.confidence)));
     if (change.text !== null) parts.push(() => { row.append('“'); add(row, 'bdi', change.text); row.append('”'); });
     if (!parts.length) parts.push(() => row.append(change.is_partial ? 'an older change whose details are no longer available' : 'replaced older changes'));
     parts.forEach((part, index) => { row.append(index ? ', ' : change.node ? ': ' : ''); part(); });
   }
-  if (omitted) add(list, 'li', `${count(omitted, 'older change')} not shown`, { className: 'quiet' });
+  addRest(list, omitted);
   if (shown.some(change => change.is_partial)) add(list, 'li', 'Earlier changes may be missing.', { className: 'quiet' });
 }
 
@@ -63,7 +73,7 @@ async function showDetails(item, memory) {
   const { pattern, about, type } = memory;
   const row = name => { add(list, 'dt', name); return add(list, 'dd'); };
   list.replaceChildren();
-  item.querySelector('.versions').hidden = true;
+  item.querySelector('.versions').hidden = item.querySelector('.buttons').hidden = true;
   if (about !== null) {
     const subject = row('About');
     addLink(subject, about, memory);
@@ -78,7 +88,7 @@ async function showDetails(item, memory) {
   const placeholder = row('History');
   placeholder.textContent = 'Loading';
   try {
-    const details = await fetchJson(buildUrl('memory.json', { ...placeParams(memory), pattern }));
+    const details = await fetchJson(buildUrl('memory.json', { ...placeParams(memory), pattern, ...completeness() }));
     const { text, other_texts, relations, history } = details;
     placeholder.previousSibling.remove();
     placeholder.remove();
@@ -114,7 +124,7 @@ function showTopics(topics, spaces) {
     add(item, 'span', ` ${number(memories)}${spaces > 1 && !isAttached(topic) ? ` in ${space}` : ''}`, { className: 'quiet small' });
     if (isShared(topic)) addBadge(item, topic);
   }
-  if (topics?.omitted) add(list, 'li', `and ${count(topics.omitted, 'other')} (use search to find them)`, { className: 'quiet' });
+  addRest(list, topics?.omitted);
 }
 
 // Lists deleted facts, with buttons to restore or erase them.
@@ -122,30 +132,33 @@ function showDeleted({ node, deleted }) {
   $('node').textContent = node ? ` – ${node}` : '';
   $('title').textContent = 'Deleted in the last 90 days';
   $('all').hidden = false;
-  for (const id of ['add', 'conflicts', 'topics', 'relations', 'more', 'forget', 'erase-topic', 'topic-note']) $(id).hidden = true;
+  for (const id of ['add', 'conflicts', 'topics', 'relations', 'forget', 'erase-topic', 'topic-note']) $(id).hidden = true;
   for (const id of FILTERS) $(id).parentElement.hidden = true;
   $('filtering').hidden = $('in').parentElement.hidden;
+  $('more').hidden = !deleted.omitted;
+  $('summary').classList.remove('bad');
   const total = deleted.shown.length + deleted.omitted;
   $('summary').textContent = total ? `${count(total, 'fact', 'facts')}, most recently deleted first` : 'No deleted facts';
   $('memories').replaceChildren();
   // Facts that were deleted together are restored together.
-  const groups = Object.groupBy(deleted.shown, ({ memory_id, space, deleted: at, by }) => `${at} ${memory_id} ${space} ${by}`);
-  for (const group of Object.values(groups)) {
+  const groups = Map.groupBy(deleted.shown, ({ deletion }) => deletion);
+  for (const group of groups.values()) {
     const [place] = group;
-    const { deleted: at, by } = place;
+    const { deleted: at, by, deletion_size: size } = place;
     const row = add($('memories'), 'li');
     for (const { about, text } of group) {
       const line = add(row, 'p', '', { dir: 'auto' });
       if (!text.startsWith(about)) add(line, 'span', `${about}: `, { className: 'quiet' });
       line.append(text);
     }
+    if (size > group.length) add(row, 'p', `and ${count(size - group.length, 'other')}`, { className: 'quiet' });
     const origin = add(row, 'p', '', { className: 'quiet small' });
     addBadge(origin, place);
     join(origin, [`deleted ${time(at)}`, formatSession(by)]);
     const patterns = group.map(memory => memory.pattern);
-    const scope = group.length > 1 ? ` all ${group.length}` : '';
-    addButton(row, actionLabel(`Restore${scope}`, place), restoreAction(place, patterns));
-    addButton(row, actionLabel(`Erase${scope}`, place), () => erase(place, { patterns }), 'bad');
+    const all = size > 1 ? ` all ${number(size)}` : '';
+    addButton(row, actionLabel(`Restore${all}`, place), undoAction(place, place.pattern, urlParams().get('query') ?? ''));
+    addButton(row, actionLabel(size > group.length ? `Erase these ${number(group.length)}` : `Erase${all}`, place), () => erase(place, { patterns }), 'bad');
   }
 }
 
@@ -173,10 +186,9 @@ function show(response) {
   $('type').hidden = !about || !$('type').textContent;
   $('all').hidden = !about && !query && !isFiltered && !urlParams().get('memory');
   $('deleted').hidden = false;
-  $('patterns').hidden = !response.pattern_spaces;
-  $('more').hidden = !has_more || !!query.trim();
+  $('more').hidden = !has_more;
   // These buttons ignore the filters, so they would affect facts that are not listed.
-  showTopicButtons(about, isFiltered ? [] : memories);
+  showTopicButtons(about, isFiltered ? [] : memories, response.topic_revision);
   showAddForm(response);
   showConflictsLink(conflicts);
   showTopics(topics, spaces);
@@ -186,16 +198,23 @@ function show(response) {
 
   const everything = !sharedMemories.length ? 'in this store' : filteredMemory() ? `in ${memoryName(filteredMemory())}` : 'in total';
   const scope = query.trim() || isFiltered ? 'found' : about ? 'about this topic' : everything;
-  const total = memories.length ? `${count(memories.length, 'fact', 'facts')} ${scope}` : `No facts ${scope}`;
+  const facts = memories.filter(({ is_entity }) => !is_entity).length;
+  const total = facts ? `${count(facts, 'fact', 'facts')} ${scope}` : `No facts ${scope}`;
   const order = query.trim() ? 'best match' : 'most recently confirmed';
-  $('summary').textContent = has_more ? `The ${number(memories.length)} ${query.trim() ? 'best matches' : 'most recently confirmed facts'}`
-    : memories.length > 1 ? `${total}, ${order} first` : total;
+  $('summary').textContent = has_more ? `The ${number(query.trim() ? memories.length : facts)} ${query.trim() ? 'best matches' : 'most recently confirmed facts'}`
+    : facts > 1 ? `${total}, ${order} first` : total;
   $('summary').classList.remove('bad');
 
+  // The rows are replaced, but the user keeps their place.
+  const rows = () => [...$('memories').children];
+  const opened = new Set(rows().filter(row => row.querySelector('[open]') && !row.dataset.isAutomatic).map(row => row.dataset.key));
+  const focused = rows().find(row => row.contains(document.activeElement))?.dataset.key;
   $('memories').replaceChildren(...memories.map(memory => {
     const row = $('memory').content.firstElementChild.cloneNode(true);
+    const key = row.dataset.key = factKey(memory);
     const [text, line] = row.querySelector('summary').children;
     addHighlighted(text, memory.text);
+    if (memory.is_pinned) add(line, 'span', 'pinned', { className: 'badge' });
     addBadge(line, memory);
     join(line, [
       about || memory.text.startsWith(memory.about) ? '' : memory.about,
@@ -207,13 +226,27 @@ function show(response) {
       spaces > 1 && !isAttached(memory) ? `in ${memory.space}` : '',
     ]);
     row.firstElementChild.addEventListener('toggle', ({ target }) => target.open && showDetails(row, memory));
-    row.firstElementChild.open = memories.length === 1;
+    row.firstElementChild.open = memories.length === 1 || opened.has(key) || drafts.has(key);
+    if (memories.length === 1) row.dataset.isAutomatic = true;
     return row;
   }));
+  rows().find(row => focused && row.dataset.key === focused)?.querySelector('summary').focus({ preventScroll: true });
 }
 
 let latestRequest = 0; // Responses to earlier requests are discarded.
-let limit = 50; // The number of facts to request.
+let limit = FIRST_FACTS; // The number of facts to show.
+
+// Requests `limit` facts, in as many parts as the server needs.
+async function fetchList(path, values) {
+  const rowsOf = response => response.deleted?.shown ?? response.memories;
+  const rows = [];
+  for (;;) {
+    const response = await fetchJson(buildUrl(path, { ...values, offset: rows.length, count: limit - rows.length }));
+    rowsOf(response).unshift(...rows.splice(0));
+    rows.push(...rowsOf(response));
+    if (rows.length >= limit || !(response.deleted?.omitted ?? response.has_more)) return response;
+  }
+}
 
 // Returns local midnight, `days` after a date such as 2026-12-01. Other text is passed to the server.
 function startOfDay(date, days = 0) {
@@ -227,7 +260,8 @@ async function search(isBusy = () => false) {
   try {
     const { deleted, query = '', about = '', memory = '', space = '', from = '', to = '', source = '', conflicts = '' } = Object.fromEntries(urlParams());
     const filters = { since: startOfDay(from), before: startOfDay(to, 1), source, conflicts };
-    const response = await fetchJson(deleted ? buildUrl('deleted.json', { query, memory }) : buildUrl('memories.json', { query, about, memory, space, count: limit, only_facts: 'yes', ...filters }));
+    const response = await (deleted ? fetchList('deleted.json', { query, memory })
+      : fetchList('memories.json', { query, about, memory, space, only_facts: 'yes', ...filters, ...completeness() }));
     if (request !== latestRequest || isBusy()) return;
     showSharedMemories(response);
     (deleted ? showDeleted : show)(response);
@@ -258,8 +292,10 @@ const refresh = isBusy => Promise.all([search(isBusy), loadSources(), loadProjec
 
 // Reloads the page's content after a change, but not while the user has a fact open.
 async function followChanges(shown) {
-  const isBusy = () => document.hidden || document.querySelector('dialog[open], #memories :focus, #memories textarea, #memories > li:not(:only-child) [open]');
-  const { version = shown } = document.hidden ? {} : await fetchJson(buildUrl('version.json')).catch(() => ({}));
+  const isBusy = () => document.hidden || document.querySelector(
+    'dialog[open], #memories button:focus-visible, #memories [open] textarea, #memories > li:not(:only-child) [open]');
+  const { version = shown } = document.hidden ? {} : await fetchJson(buildUrl('version.json'))
+    .catch(({ name }) => name === 'Expired' ? { version: name } : {});
   const isOutdated = !!shown && version !== shown;
   let mustWait = isOutdated && isBusy();
   // The user can also open a fact while the response is on its way.
@@ -269,9 +305,10 @@ async function followChanges(shown) {
 
 async function showMore() {
   const before = $('memories').children.length;
-  limit += 200;
+  // A long list grows faster, because all of it is loaded again.
+  limit += Math.max(MORE_FACTS, limit);
   await search();
-  $('memories').children[before]?.querySelector('summary').focus();
+  $('memories').children[before]?.querySelector('summary, button').focus();
 }
 
 let debounceTimer;
@@ -281,7 +318,7 @@ function submit(scope, method = 'replaceState') {
   clearTimeout(debounceTimer);
   const fields = ['query', ...FILTERS].map(id => [id, $(id).value]);
   const values = [...Object.entries(scope), ...fields].filter(([, value]) => value);
-  limit = 50;
+  limit = FIRST_FACTS;
   $('done').replaceChildren();
   history[method](null, '', buildUrl('memories', Object.fromEntries(values)));
   search();

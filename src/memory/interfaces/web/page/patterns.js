@@ -92,7 +92,7 @@ function addChange(row, change) {
 
 function addPattern(item, pattern, space) {
   const { id, labels, texts, metadata_objects, embeddings, strength, strengths, observed, episodes, confidence } = pattern;
-  add(item, 'h2', id, { className: 'id', dir: 'auto' });
+  add(add(item, 'h2', '', { className: 'id', dir: 'auto' }), 'a', id, { href: buildUrl('patterns', { space, pattern: id }) });
   const list = add(item, 'dl');
   const row = name => { add(list, 'dt', name); return add(list, 'dd'); };
   // Adds a row for each value of a field, with the nodes that wrote it.
@@ -128,7 +128,13 @@ function addBelief(item, { id, label, text, patterns, episodes, is_conflict, con
   join(add(name, 'span', '', { className: 'quiet small' }), [
     title && id, count(episodes, 'episode'), patterns > 1 && count(patterns, 'pattern'), is_conflict && 'conflict',
   ]);
-  if (confidence) addGauge(summary, confidence.nodes.shown, confidence.mean, confidence.mean);
+  if (!confidence) return;
+  addGauge(summary, confidence.nodes.shown, confidence.mean, confidence.mean);
+  if (patterns > 1) {
+    const combined = add(summary.parentElement, 'div', '', { className: 'belief' });
+    add(combined, 'p', 'A belief counts only the newest confidence of each node, so its mean can differ from those of its patterns.', { className: 'quiet small' });
+    addConfidences(combined, confidence);
+  }
 }
 
 async function showBeliefs(parent, space) {
@@ -136,8 +142,14 @@ async function showBeliefs(parent, space) {
   return total === undefined ? '' : `${count(total, 'belief')}. A dot is the confidence of one node, and the line is the mean.`;
 }
 
+// Shows the patterns of the belief that has the pattern `id`.
+async function showBelief(parent, space, id) {
+  const total = await addPagedList(parent, 'members', pagesOf('patterns.json', space, id), (row, pattern) => addPattern(row, pattern, space));
+  return total === undefined ? '' : `The belief with this pattern has ${count(total, 'pattern')}.`;
+}
+
 async function showSpaces(parent, spaces) {
-  const found = spaces.filter(({ name }) => foldText(name).includes(foldText($('query').value)));
+  const found = spaces.filter(({ name }) => foldText(name).includes(foldText($('query').value.trim())));
   const page = offset => ({ shown: found.slice(offset, offset + SPACES_PER_PAGE), omitted: found.slice(offset + SPACES_PER_PAGE).length });
   await addPagedList(parent, 'spaces', page, (item, { name, patterns }) => {
     add(item, 'a', name, { href: buildUrl('patterns', { space: name }), dir: 'auto' });
@@ -158,16 +170,26 @@ async function start() {
   $('all').hidden = !space || spaces.length === 1;
   if (!space) $('query').labels[0].textContent = 'Filter by name';
 
+  $('query').value = urlParams().get('query') ?? '';
+  $('space').href = buildUrl('patterns', { space });
+
   async function show() {
+    const pattern = urlParams().get('pattern');
+    $('space').hidden = !pattern;
     // A late response goes to a list that has been replaced.
     const content = document.createElement('div');
     $('content').replaceChildren(content);
-    const summary = await (space ? showBeliefs(content, space) : showSpaces(content, spaces));
+    const summary = await (!space ? showSpaces(content, spaces) : pattern ? showBelief(content, space, pattern) : showBeliefs(content, space));
     if (content.isConnected) $('summary').textContent = summary;
   }
+  function submit() {
+    const query = $('query').value;
+    history.replaceState(null, '', buildUrl('patterns', { space, ...query && { query } }));
+    show();
+  }
   let timer;
-  $('query').addEventListener('input', () => { clearTimeout(timer); timer = setTimeout(show, DEBOUNCE_MS); });
-  $('search').addEventListener('submit', event => { event.preventDefault(); show(); });
+  $('query').addEventListener('input', () => { clearTimeout(timer); timer = setTimeout(submit, DEBOUNCE_MS); });
+  $('search').addEventListener('submit', event => { event.preventDefault(); submit(); });
   await show();
 }
 

@@ -4,8 +4,8 @@
 // `memory_id` if the user has a shared memory.
 
 const PERSONAL = 'personal';
-// The space that holds the facts of an attached shared memory.
-const SHARED_SPACE = 'default';
+// The space that holds the facts of an attached shared memory, and that any store can create.
+const DEFAULT_SPACE = 'default';
 
 let sharedMemories = []; // From the latest list.
 
@@ -15,8 +15,8 @@ const servedShared = () => sharedMemories.find(({ is_served }) => is_served);
 const isAttached = place => isShared(place) && place.memory_id !== servedShared()?.id;
 // Returns the parameters that identify a place in a request or a link.
 const placeParams = ({ space, memory_id }) => ({ ...space && { space }, ...memory_id && { memory: memory_id } });
-// Says whom a change affects.
-const reach = place => isShared(place) ? `for all members of ${place.memory}` : 'on all machines';
+// Says where a change was made, if that is not the personal memory.
+const reach = place => isShared(place) ? ` in the shared memory ${place.memory}` : '';
 // Returns the text of a button that changes a place.
 const actionLabel = (action, place) => isShared(place) ? `${action} for all members` : action;
 
@@ -36,6 +36,16 @@ function addSharedMatches(parent, { shared_matches = [], notices }) {
   for (const { memory, count: matches } of shared_matches) {
     const text = `The shared memory ${memory} also has ${count(matches, 'match', 'matches')}, which this does not remove.`;
     add(parent, 'p', text, { className: 'message' });
+  }
+  addNotices(parent, notices);
+}
+
+// Reports the shared copies that keep the old text of a corrected fact, each with a button to correct it.
+function addOutdatedCopies(parent, { outdated_copies = [], notices }, text) {
+  for (const copy of outdated_copies) {
+    const line = add(parent, 'p', `The shared memory ${copy.memory} still has the old text. `, { className: 'message' });
+    // The user has not seen the other versions of a conflict.
+    if (!copy.is_conflict) addButton(line, actionLabel('Correct the copy', copy), () => correct(copy, copy.revision, text));
   }
   addNotices(parent, notices);
 }
@@ -68,7 +78,7 @@ function showSharedMemories({ shared = [], notices, overdue, unsent, warnings })
 function addPlace() {
   const id = $('add-memory').value;
   const place = sharedMemories.length ? { memory_id: id, memory: memoryName(id) } : {};
-  return { ...place, space: isAttached(place) ? SHARED_SPACE : $('add-space').value };
+  return { ...place, space: isAttached(place) ? DEFAULT_SPACE : $('add-space').value };
 }
 
 // Says who will see a new fact.
@@ -76,6 +86,7 @@ function showAudience() {
   const place = addPlace();
   const audience = $('add-audience');
   $('add-space').parentElement.hidden = isAttached(place) || $('add-space').length === 1;
+  $('add-space').required = !isAttached(place);
   audience.hidden = !place.memory_id;
   audience.className = isShared(place) ? 'small message' : 'small quiet';
   audience.textContent = isShared(place) ? `All current and future members of ${place.memory} will see this` : 'Only you will see this';

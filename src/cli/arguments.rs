@@ -127,8 +127,8 @@ pub enum Verb {
     /// leader of at least the space's threshold (0.85 by default), read as one pattern. Nodes that
     /// are in sync have the same beliefs, and --belief on `remove`, `erase` and `history` selects
     /// exactly these groups. Each belief is listed under its leader's id, as in the library. In
-    /// JSON, that id is `belief`, `pattern` is the member with the most episodes, and `also` has the
-    /// members other than `pattern`.
+    /// JSON, that id is `belief`, `pattern` is the member with the most episodes, and `also` has
+    /// the members other than `pattern`.
     Beliefs {
         /// Instead of beliefs, list groups with this minimum cosine similarity, from 0 to 1. They
         /// can differ from the beliefs even at the threshold, and --belief does not use them
@@ -271,8 +271,8 @@ pub enum Verb {
     /// Print a ticket that lets another machine join this cluster
     ///
     /// A ticket covers the whole store: its holder can read and change every space that a node of
-    /// the cluster replicates. With --space, --replicate or --no-spaces, the store saves that list. A
-    /// running node keeps its own list, and the command fails if that allows other spaces.
+    /// the cluster replicates. With --space, --replicate or --no-spaces, the store saves that list.
+    /// A running node keeps its own list, and the command fails if that allows other spaces.
     Invite {
         /// An address at which other machines can reach this node [default: the addresses of its
         /// network interfaces]
@@ -290,9 +290,9 @@ pub enum Verb {
     /// Join a cluster or a shared memory using a ticket
     ///
     /// Joining uploads the patterns of this store to every node of the cluster. The command lists
-    /// them first, and asks for confirmation. Without a terminal, facts and the keys of shared memories
-    /// go to another cluster only with --yes. --space, --replicate and --no-spaces limit the spaces.
-    /// The store saves that choice, and `placement add` extends it.
+    /// them first, and asks for confirmation. Without a terminal, facts and the keys of shared
+    /// memories go to another cluster only with --yes. --space, --replicate and --no-spaces limit
+    /// the spaces. The store saves that choice, and `placement add` extends it.
     ///
     /// A ticket from `share` attaches that shared memory instead, and uploads nothing.
     ///
@@ -576,7 +576,7 @@ remember    consilience remember Prefers metric units
 pin         consilience pin metric units
             consilience pin metric units --remove
 share       consilience share team  # creates it, and prints a ticket
-            consilience share team --bind .  # new facts in this directory go there
+            consilience share team --bind .  # new facts about this project go there
             consilience share team --unbind .
 copy        consilience copy second floor --to team --move --yes
             consilience --memory team copy second floor --to personal --yes

@@ -66,7 +66,8 @@ where
     POOL.run(call).await
 }
 
-/// Returns a listener that is woken after a short pause. All listeners share one thread of the pool.
+/// Returns a listener that is woken after a short pause. All listeners share one thread of the
+/// pool.
 pub fn next_tick() -> EventListener {
     static TICKED: Event = Event::new();
     static IS_SCHEDULED: AtomicBool = AtomicBool::new(false);

@@ -385,8 +385,8 @@ impl Store {
     /// - `cluster_key`: a file with the cluster's secret key, which the store adopts as its own.
     /// - `spaces`: the only spaces to sync. The store saves this list for all programs, in place of
     ///   its last one. By default, the saved list stays, and a new store syncs all spaces. With an
-    ///   empty list, the node syncs only the spaces from `add_space`. If `open` has already connected
-    ///   the store, other spaces may have been sent, and this call warns of that.
+    ///   empty list, the node syncs only the spaces from `add_space`. If `open` has already
+    ///   connected the store, other spaces may have been sent, and this call warns of that.
     /// - `zone`: the location of this node, such as a home network. In a large cluster, most
     ///   traffic stays within a zone.
     #[pyo3(signature = (*, name=None, listen=None, peers=None, mdns=true, cluster_key=None, spaces=None, zone=None))]

@@ -26,8 +26,8 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// Runs a command with `--json` that must end with this code. It must print these objects, one on each
-/// line. More keys may come, and `null` stands for any value.
+/// Runs a command with `--json` that must end with this code. It must print these objects, one on
+/// each line. More keys may come, and `null` stands for any value.
 fn prints(store: &Path, code: i32, args: &[&str], expected: &Value) -> Vec<Value> {
     let Output {
         status,
@@ -206,7 +206,8 @@ fn patterns_are_explained_together() {
         &["beliefs", "--similarity", "0.9"],
         &json!([belief, { "also": [] }]),
     );
-    // `a` and `c` cite the same episodes. That was listed, but one conversation can support several patterns.
+    // `a` and `c` cite the same episodes. That was listed, but one conversation can support several
+    // patterns.
     prints(store, 0, &["conflicts"], &json!([]));
 
     ok_with_input(store, &["load", "-"], &ok(peer, &["dump"]));
@@ -767,8 +768,9 @@ fn signals_end_commands() {
     drop(writer);
 }
 
-/// Unpacks the folder of a node that commit 8d61c5d has served. It stays the same node, and does not become a
-/// copy: for that, the file `FORMAT` names itself, as `migrations/v1/layout.md` describes.
+/// Unpacks the folder of a node that commit 8d61c5d has served. It stays the same node, and does
+/// not become a copy: for that, the file `FORMAT` names itself, as `migrations/v1/layout.md`
+/// describes.
 fn unpack_node(folder: &Path) -> PathBuf {
     let sample = concat!(
         env!("CARGO_MANIFEST_DIR"),

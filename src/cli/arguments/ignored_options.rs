@@ -96,7 +96,7 @@ const RULES: &[Rule] = &[
     Rule {
         commands: commands![Remove],
         options: &["json"],
-        when: When::Without(&["name"]),
+        when: When::Without(&["name", "erase"]),
         reason: "this command prints nothing to stdout",
     },
     Rule {
@@ -105,17 +105,10 @@ const RULES: &[Rule] = &[
         when: When::Always,
         reason: "this command has only one output format",
     },
-    // clap does not enforce `requires` if the required option conflicts with a typed one.
-    Rule {
-        commands: commands![Remove],
-        options: &["erase"],
-        when: When::Without(&["name"]),
-        reason: "it requires --about. Use `consilience erase` to erase patterns by id",
-    },
     Rule {
         commands: commands![Remove],
         options: &["yes"],
-        when: When::Without(&["name", "belief", "all", "forever"]),
+        when: When::Without(&["name", "belief", "all", "forever", "erase"]),
         reason: "there is nothing to confirm",
     },
     Rule {

@@ -42,8 +42,8 @@ static IS_CLOSED: AtomicBool = AtomicBool::new(false);
 /// The start of a character whose other bytes are in the next write to [`Stdout`].
 static INCOMPLETE: Mutex<Vec<u8>> = Mutex::new(Vec::new());
 
-/// Line-buffered standard output for UTF-8 text. It applies [`escape_controls`], and records whether
-/// the pipe was closed.
+/// Line-buffered standard output for UTF-8 text. It applies [`escape_controls`], and records
+/// whether the pipe was closed.
 pub struct Stdout;
 
 impl Stdout {

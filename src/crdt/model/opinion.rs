@@ -26,8 +26,9 @@ impl Ratio {
     /// The greatest ratio, which represents exactly 1.
     pub const ONE: Self = Self(1 << 30);
 
-    /// Rounds to the nearest ratio. Fails unless `number` is within 0.001 of the range 0 to 1, which
-    /// allows for an engine that computes 1.0000001, but not for another scale such as percent.
+    /// Rounds to the nearest ratio. Fails unless `number` is within 0.001 of the range 0 to 1,
+    /// which allows for an engine that computes 1.0000001, but not for another scale such as
+    /// percent.
     pub fn new(number: f64) -> Result<Self, Invalid> {
         if !(-0.001..=1.001).contains(&number) {
             return Err(Invalid::NotARatio(number.to_string()));

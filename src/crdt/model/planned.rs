@@ -103,8 +103,8 @@ impl Planned {
         values.into_iter().zip(1..).filter_map(plan).collect()
     }
 
-    /// Plans `texts` as [rivals](Planned::rivals), and removes the texts in `entries`. Plans nothing if there
-    /// are none.
+    /// Plans `texts` as [rivals](Planned::rivals), and removes the texts in `entries`. Plans
+    /// nothing if there are none.
     pub fn replace_texts(
         pattern: &PatternId,
         entries: &Entries,

@@ -60,7 +60,8 @@ const BLOCK_BYTES: u16 = 4096;
 /// The estimated memory of an unsaved row besides its content, in bytes: its slot in the map,
 /// an unused slot, because keys arrive in order, and two allocations.
 const ENTRY_OVERHEAD: usize = 150;
-/// The estimated memory for each block of the file, in bytes. The cache of blocks has its own limit.
+/// The estimated memory for each block of the file, in bytes. The cache of blocks has its own
+/// limit.
 const BLOCK_OVERHEAD: usize = 80;
 /// Looking up one row takes about as long as scanning this many.
 const ROWS_PER_LOOKUP: usize = 32;

@@ -105,9 +105,9 @@ impl Space {
         self.erase_extent(&ids, Extent::Patterns, timeout)
     }
 
-    /// Like [`Space::erase_any`], but also erases everything that was removed from the other patterns
-    /// of the space, such as the old text of a corrected one. `patterns` may be empty, and their
-    /// number is not limited.
+    /// Like [`Space::erase_any`], but also erases everything that was removed from the other
+    /// patterns of the space, such as the old text of a corrected one. `patterns` may be empty, and
+    /// their number is not limited.
     ///
     /// The request does not name the patterns, because their keys are unsalted hashes of their ids.
     /// Every node that has the space therefore drops its history.
@@ -163,8 +163,8 @@ impl Space {
         Ok(nodes)
     }
 
-    /// See [`Maintenance::erase_episodes`](crate::Maintenance::erase_episodes). Also returns whether
-    /// the space cited any of the episodes, or had deleted one before.
+    /// See [`Maintenance::erase_episodes`](crate::Maintenance::erase_episodes). Also returns
+    /// whether the space cited any of the episodes, or had deleted one before.
     pub(crate) fn erase_episodes(
         &self,
         episodes: BTreeSet<EpisodeId>,

@@ -1,4 +1,5 @@
-//! [`Maintenance`]: verifying, repairing and compacting a store, erasing a space, and separating a store from a clone.
+//! [`Maintenance`]: verifying, repairing and compacting a store, erasing a space, and separating a
+//! store from a clone.
 //!
 //! `replica/clones.rs` divides the existing opinions between the original and the clone.
 

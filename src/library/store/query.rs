@@ -121,9 +121,9 @@ impl QueryBuilder<'_> {
     /// Vector search: ranks the patterns by the cosine similarity of their embedding to `vector`.
     ///
     /// The search is exact. It skips embeddings with a different number of dimensions, and fails if
-    /// those are all that the space has; see [`Inspector::dimensions`](crate::Inspector::dimensions).
-    /// The first search builds or loads an index, which takes about one byte of memory per dimension
-    /// for each embedding.
+    /// those are all that the space has; see
+    /// [`Inspector::dimensions`](crate::Inspector::dimensions). The first search builds or loads an
+    /// index, which takes about one byte of memory per dimension for each embedding.
     pub fn vector(mut self, vector: &[f32]) -> Self {
         self.vector = Some(vector.to_vec());
         self

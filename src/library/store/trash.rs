@@ -406,8 +406,8 @@ impl Trash<'_> {
     /// node's confidence returns as it was. Text that was deleted more than 90 days ago is never
     /// restored, and neither is an engine's pattern whose episodes have all been deleted.
     ///
-    /// If nodes had written different labels, texts or metadata, all of them are restored. Of similar
-    /// embeddings, their mean is.
+    /// If nodes had written different labels, texts or metadata, all of them are restored. Of
+    /// similar embeddings, their mean is.
     pub fn restore(&self, pattern: impl AsRef<str>) -> Result<bool> {
         let id = self.space.stored_id(pattern.as_ref())?;
         let Some((record, pattern)) = self.restorable_tombstone(&id)? else {
@@ -514,8 +514,8 @@ impl Trash<'_> {
         Ok(restored)
     }
 
-    /// Returns `restored` as a state, which is restored like a backup. An observation could not keep
-    /// the `rivals` of its values, nor leave all but the `manual_parts` to engines.
+    /// Returns `restored` as a state, which is restored like a backup. An observation could not
+    /// keep the `rivals` of its values, nor leave all but the `manual_parts` to engines.
     fn as_state(
         &self,
         restored: Observation,

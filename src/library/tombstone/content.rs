@@ -99,7 +99,8 @@ pub fn has_lost_text(stored: &Pattern, tombstone: &Pattern, now: u64) -> bool {
 }
 
 /// Returns the tombstone updates that keep the content of a pattern, along with when and by whom it
-/// was removed. `tombstone` is read before the removal. The caller adds the [`rivals`], and the opinions.
+/// was removed. `tombstone` is read before the removal. The caller adds the [`rivals`], and the
+/// opinions.
 pub fn keep_content(
     mut pattern: Pattern,
     tombstone: Option<&Pattern>,

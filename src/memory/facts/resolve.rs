@@ -9,9 +9,9 @@ use crate::error::Result;
 use crate::graph::deleter::Deleter;
 use crate::graph::group::fact_key;
 use crate::graph::ids::{entity_id, nth_observation_id, stem_id, succession_id};
-use crate::graph::import_episodes::{is_edited, is_restored_episode};
+use crate::graph::import_episodes::{is_edited, is_restored_episode, was_imported_as};
 use crate::graph::pattern::{self, entity_name, is_memory, sort_key};
-use crate::graph::stem::stem;
+use crate::graph::stem::{split_search_words, stems};
 use crate::graph::view::{EntityView, GraphView};
 use crate::support::store::default_if;
 
@@ -19,7 +19,7 @@ use crate::support::store::default_if;
 pub enum Resolution {
     /// The patterns of the fact, oldest first. Never empty.
     Live(Vec<Pattern>),
-    /// The fact that had the text, or one with its [stem](stem()), before a correction.
+    /// The fact that had the text, or one with its [stem](crate::graph::stem), before a correction.
     Corrected(Box<Pattern>),
     /// No live fact has the text.
     Absent {
@@ -95,8 +95,10 @@ impl Resolver {
             }
         }
 
-        if corrected.is_none() {
-            corrected = self.replacement(entity, &stem(text))?;
+        for stem in stems(text) {
+            if corrected.is_none() {
+                corrected = self.replacement(entity, &stem)?;
+            }
         }
         Ok(match corrected {
             Some(holder) => Resolution::Corrected(holder.into()),
@@ -111,10 +113,16 @@ impl Resolver {
         })
     }
 
-    /// Returns whether a correction of `fact` has replaced `old`, which is a stem, and no later
-    /// one has brought it back.
-    pub fn has_replaced(&self, fact: &Pattern, old: &str) -> Result<bool> {
-        Ok(stem(pattern::text(fact)) != old && self.is_retired(&stem_id(fact.id.as_str(), old))?)
+    /// Returns whether a correction of `fact` has replaced a stem of `text`, and no later one has
+    /// brought it back.
+    pub fn has_replaced(&self, fact: &Pattern, text: &str) -> Result<bool> {
+        let current = stems(pattern::text(fact));
+        for old in stems(text).iter().filter(|old| !current.contains(old)) {
+            if self.is_retired(&stem_id(fact.id.as_str(), old))? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the live fact that corrections have put in the place of the stem `old`.
@@ -138,8 +146,8 @@ impl Resolver {
         let mut holders = self.take_retired(&mut unseen, |id| stem_id(id, old))?;
         while let Some(holder) = holders.pop() {
             match self.read(holder)? {
-                Some(fact) if stem(pattern::text(&fact)) != old => return Ok(Some(fact)),
-                Some(_) => {}
+                Some(fact) if stems(pattern::text(&fact)).iter().any(|stem| stem == old) => {}
+                Some(fact) => return Ok(Some(fact)),
                 None => {
                     holders.extend(self.take_retired(&mut unseen, |id| succession_id(holder, id))?);
                 }
@@ -266,6 +274,19 @@ impl Resolver {
         let deletion = self.space.trash().get(id)?;
         Ok(deletion.is_some_and(|deletion| Deleter::of(&deletion) != Deleter::Import))
     }
+}
+
+/// Says why `text` was not added, if it [resolves](Resolution::Corrected) to `fact`. `place`
+/// follows the corrected text.
+pub fn refusal(text: &str, fact: &Pattern, place: &str) -> String {
+    let new = pattern::text(fact);
+    if was_imported_as(fact, text) || split_search_words(text).is_none() {
+        return format!("\"{text}\" was corrected to \"{new}\"{place} and was not added again");
+    }
+    format!(
+        "\"{text}\" was not added: it resembles a text that was corrected to \"{new}\"{place}. If its \
+         list says something else, write it without the parentheses"
+    )
 }
 
 fn has_text(pattern: &Pattern, entity: &str, text: &str) -> bool {

@@ -6,9 +6,27 @@
 
 /// Returns a text without letter case, a final period and search words. Hashes of stems are stored
 /// data, so the result must not change.
-pub fn stem(text: &str) -> String {
+fn stem(text: &str) -> String {
     let statement = split_search_words(text).map_or(text, |(statement, _)| statement);
-    statement.trim_end_matches(['.', ' ']).to_lowercase()
+    wording(statement)
+}
+
+fn wording(text: &str) -> String {
+    text.trim_end_matches(['.', ' ']).to_lowercase()
+}
+
+/// Returns the stem of a text and, if it has search words, the same with them. The latter is what a
+/// correction replaces if it changes only the list, as in "Office days (Mon, Tue)".
+pub fn stems(text: &str) -> Vec<String> {
+    let mut stems = vec![stem(text), wording(text)];
+    stems.dedup();
+    stems
+}
+
+/// Returns the first of the [`stems`] of `old` that `new` lacks.
+pub fn replaced_stem(old: &str, new: &str) -> Option<String> {
+    let kept = stems(new);
+    stems(old).into_iter().find(|stem| !kept.contains(stem))
 }
 
 /// Splits off the list in parentheses at the end of a text. A single item is no list.

@@ -23,7 +23,8 @@ struct State {
     /// The id of the process that the rest belongs to. The child of a fork starts afresh.
     process: u32,
     queue: VecDeque<Box<dyn FnOnce() + Send>>,
-    /// The numbers of writes that were accepted, and that have ended. A thread runs while they differ.
+    /// The numbers of writes that were accepted, and that have ended. A thread runs while they
+    /// differ.
     accepted: u64,
     ended: u64,
     /// The start of the write in progress.

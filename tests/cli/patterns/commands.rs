@@ -589,7 +589,6 @@ fn ignored_options_get_a_warning_and_keep_the_exit_code() {
         ("--store other --space other man", 0, "--store, --space"),
         ("--json service", 0, "--json"),
         ("cite extra episode --json", 0, "--json"),
-        ("remove extra --erase", 0, "--erase"),
         ("similar --vector vector --exact", 0, "--exact"),
         ("mcp --export file --exchange shared", 0, "--exchange"),
         ("mcp --export file --dry-run", 0, "--dry-run"),

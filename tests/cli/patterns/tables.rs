@@ -195,7 +195,7 @@ fn a_file_that_cannot_be_loaded_gets_its_real_cause() {
     let without_mark = "pattern,text\na,b\n".encode_utf16();
     let without_mark: Vec<u8> = without_mark.flat_map(u16::to_le_bytes).collect();
     for (content, cause) in [
-        (&b"name,text\na,b\n"[..], "the columns pattern and text"),
+        (&b"name,text\na,b\n"[..], "no column is named pattern"),
         (
             b"[\n {\n  \"id\": 1,\n  \"confidence\": NaN\n }\n]",
             "no NaN",

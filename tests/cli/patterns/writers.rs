@@ -215,7 +215,7 @@ fn a_node_has_one_short_id_and_its_history_claims_no_order() {
     let peers = ok(a, &["peers"]);
     let peer = peers.lines().nth(1).unwrap().split("  ").next().unwrap();
     assert!(peer.starts_with("twin ("), "{peers}");
-    assert!(peers.contains("by gossip  by pull  by repair"), "{peers}");
+    assert!(peers.contains("BY GOSSIP  BY PULL  BY REPAIR"), "{peers}");
     crate::until("the write of the peer is counted", || {
         let row = crate::json(&ok(a, &["peers", "--json"]));
         let ways = ["gossip_events", "pull_events", "catch_up_patterns"];

@@ -89,6 +89,7 @@ impl Effect<'_> {
                     || row.fact.entity == fact.entity
                         && smell(row.fact.text) != smell(fact.text)
                         && self.known.doubted.contains(smell(fact.text))
+                    || row.fact.entity == fact.entity && self.known.reworded.contains(fact.text)
             };
             return ensure(
                 self.before.live.iter().any(is_corrected),

@@ -22,6 +22,8 @@ pub struct Knowledge {
     pub unwanted: BTreeSet<&'static str>,
     /// The statements that the user has begun to correct. Only these may be refused.
     pub doubted: BTreeSet<&'static str>,
+    /// The texts with search words that the user has begun to reword. These may be refused too.
+    pub reworded: BTreeSet<&'static str>,
     /// The patterns that corrections have put in the place of a statement about an entity.
     pub replacements: BTreeSet<(&'static str, &'static str, PatternId)>,
     /// The sources that an undo has brought back.
@@ -44,6 +46,7 @@ impl Knowledge {
         self.removed_lines.extend(other.removed_lines);
         self.unwanted.extend(other.unwanted);
         self.doubted.extend(other.doubted);
+        self.reworded.extend(other.reworded);
         self.replacements.extend(other.replacements);
         self.restored.extend(other.restored);
         self.writes.extend(other.writes);
@@ -136,6 +139,9 @@ impl Knowledge {
         let wordings = TEXTS.iter().filter(|text| replaced.contains(smell(text)));
         self.unwanted.extend(wordings);
         self.doubted.extend(&replaced);
+        let lists = TEXTS.iter().filter(|it| it.ends_with(')') && **it != text);
+        self.reworded
+            .extend(lists.filter(|it| rows.texts().contains(*it)));
         if replaced.contains(smell(fact.text)) && !after.live.has(fact) {
             for holder in after.live.of(Fact { text, ..fact }).iter() {
                 self.replacements

@@ -30,8 +30,8 @@ pub struct Load {
     files: Vec<PathBuf>,
     /// Read the files as observations in JSON, CSV or TSV, even if they could be something else
     ///
-    /// Without this option, a file is a dump if it starts with the header of one, or with --restore.
-    /// `id` can replace `pattern`, and `source_episodes` can replace `episodes`.
+    /// Without this option, a file is a dump if it starts with the header of one, or with
+    /// --restore. `id` can replace `pattern`, and `source_episodes` can replace `episodes`.
     ///
     /// A file is in UTF-8, or in UTF-16 with a byte order mark. A table has a comma, a semicolon, a
     /// tab or | as its delimiter, and at most 256 MB and 1,048,576 rows. Its columns can have any
@@ -47,9 +47,10 @@ pub struct Load {
     /// misprinted, such as 412.0 or NULL, is an error: put such an episode into a JSON array,
     /// and load such a pattern from JSON. With tabs, \N is a missing value.
     ///
-    /// In tables and JSON, a time is written like 2026-11-30T08:00:00Z, like 2026-11-30 for midnight
-    /// in UTC, or as Unix time in 9, 10 or 13 digits. An ambiguous value, such as 01/02/2026, a time
-    /// without a zone or an abbreviated list, is an error, and nothing of that file is loaded.
+    /// In tables and JSON, a time is written like 2026-11-30T08:00:00Z, like 2026-11-30 for
+    /// midnight in UTC, or as Unix time in 9, 10 or 13 digits. An ambiguous value, such as
+    /// 01/02/2026, a time without a zone or an abbreviated list, is an error, and nothing of that
+    /// file is loaded.
     #[arg(long)]
     as_observations: bool,
     /// Restore patterns, episodes and pins that were removed after the dump was written, on all

@@ -32,8 +32,9 @@ pub struct Share {
     /// Make this memory the default for assistants and `remember` in this directory and below, on
     /// this machine
     ///
-    /// This applies only to new facts. It does not apply to imports or HTTP clients, or while an
-    /// assistant reports that it works in a directory that is not bound to this memory.
+    /// This applies only to new facts about the project, or about an entity that the memory has. It
+    /// does not apply to imports or HTTP clients, or while an assistant reports that it works in a
+    /// directory that is not bound to this memory.
     #[arg(long, value_name = "DIR", group = "action")]
     bind: Option<PathBuf>,
     /// Undo --bind
@@ -175,7 +176,10 @@ fn bind(name: &str, directory: &Path, cli: &Cli) -> Result<()> {
     let path = home.memories().bind(directory, &memory)?;
 
     let shown = path.display().to_string();
-    let line = format!("in {shown} and below, new facts now go to \"{name}\" by default");
+    let line = format!(
+        "in {shown} and below, new facts now go to \"{name}\" by default if they are about a bound \
+         directory, its repository, or something that \"{name}\" already has"
+    );
     let row = json!({ "memory": name, "directory": shown });
     cli.line(&row, printable(&line))?;
 

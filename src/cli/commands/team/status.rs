@@ -359,7 +359,10 @@ pub fn print(reports: &[Report], cli: &Cli) -> Result<()> {
 
     for report in reports {
         for directory in &report.bound {
-            say!("new facts in {directory} go to \"{}\"", report.listed.name);
+            say!(
+                "new facts in {directory} go to \"{}\" if they are about its topics",
+                report.listed.name
+            );
         }
         report.advise(cli);
         // The status of a selected memory has named them already.

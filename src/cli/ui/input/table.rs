@@ -64,12 +64,23 @@ fn find_delimiter(start: &[u8]) -> Result<u8, String> {
         let header = Rows::new(start, delimiter).find(Row::is_header)?;
         Some((header.number, delimiter))
     });
-    let (_, delimiter) = headers.min().ok_or(
-        "line 1: expected a JSON object, or a table with the columns pattern and text, or \
-         pattern, episodes and confidence, in UTF-8 or in UTF-16 with a byte order mark: save a \
-         spreadsheet as CSV, and unpack an archive",
-    )?;
-    Ok(delimiter)
+    if let Some((_, delimiter)) = headers.min() {
+        return Ok(delimiter);
+    }
+
+    let has_other_columns = DELIMITERS.into_iter().any(|delimiter| {
+        let first = Rows::new(start, delimiter).next();
+        first.is_some_and(|row| row.columns().flatten().any(|it| it != Column::Pattern))
+    });
+    let columns = "the columns pattern and text, or pattern, episodes and confidence";
+    Err(if has_other_columns {
+        format!("row 1: no column is named pattern. A table needs {columns}")
+    } else {
+        format!(
+            "line 1: expected a JSON object, or a table with {columns}, in UTF-8 or in UTF-16 \
+             with a byte order mark: save a spreadsheet as CSV, and unpack an archive"
+        )
+    })
 }
 
 fn convert(content: &[u8], delimiter: u8) -> Result<String, String> {

@@ -7,7 +7,7 @@ use super::removals::Removals;
 use crate::error::{Result, ensure};
 use crate::facts::commit::{PinChange, Plan, Write};
 use crate::facts::edit::{Inherited, Source};
-use crate::facts::resolve::{Resolution, Resolver};
+use crate::facts::resolve::{Resolution, Resolver, refusal};
 use crate::facts::session::Session;
 use crate::facts::validate::{check_name_and_type, check_relation, check_text};
 use crate::graph::group::fact_key;
@@ -18,7 +18,7 @@ use crate::graph::privacy::is_about_user;
 use crate::graph::record::{Place, Record, mark_merged, places_or_unknown};
 use crate::graph::refusal::{refuse_relation_secrets, refuse_secrets};
 use crate::graph::secrets::{correction_warning, labelled, secret_warning};
-use crate::graph::stem::stem;
+use crate::graph::stem::{replaced_stem, stems};
 use crate::graph::view::EntityView;
 use crate::support::sync::lock;
 
@@ -153,10 +153,8 @@ impl Statements<'_> {
                 });
             }
             (Resolution::Corrected(fact), _) => {
-                return Ok(self.skip(format!(
-                    "\"{text}\" was corrected to \"{}\" and was not added again. {HOW_TO_CORRECT}",
-                    pattern::text(&fact)
-                )));
+                let refusal = refusal(text, &fact, "");
+                return Ok(self.skip(format!("{refusal}. {HOW_TO_CORRECT}")));
             }
             (
                 Resolution::Absent {
@@ -272,25 +270,24 @@ impl Statements<'_> {
         removals: &Removals,
     ) -> Result<()> {
         let (entity, old_text) = (entity_name(&old[0]), pattern::text(&old[0]));
-        let (old_stem, new_stem) = (stem(old_text), stem(text));
         let versions = old.iter().flat_map(|pattern| &pattern.other_texts);
-        let stems = versions.map(Text::as_str).chain([old_text]).map(stem);
-        for replaced in stems.filter(|replaced| *replaced != new_stem) {
+        let versions = versions.map(Text::as_str).chain([old_text]);
+        for replaced in versions.filter_map(|version| replaced_stem(version, text)) {
             let ids = holders.iter().map(|holder| holder.id.to_string());
             let scopes = ids.chain([entity_id(entity)]);
             self.plan
                 .retired
                 .extend(scopes.map(|scope| stem_id(&scope, &replaced)));
         }
-        if old_stem == new_stem {
+        let Some(replaced) = replaced_stem(old_text, text) else {
             return Ok(());
-        }
+        };
 
         let facts = self.resolver.view().entities.get(entity).into_iter();
         for known in facts.flat_map(EntityView::observations) {
             let other = pattern::text(known);
             let is_restatement =
-                other != old_text && fact_key(known).is_some() && stem(other) == old_stem;
+                other != old_text && fact_key(known).is_some() && stems(other).contains(&replaced);
             // The view may be stale.
             if is_restatement
                 && let Resolution::Live(live) = self.resolver.resolve(entity, other)?

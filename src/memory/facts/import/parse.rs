@@ -219,9 +219,16 @@ impl Import {
             Some(directory) if is_note(path) => self.memory_directories.authorship(path, directory),
             _ => Authorship::Plain,
         };
+        let secret_name = find_secret(&path.file_name().unwrap_or_default().to_string_lossy());
         // A team note counts as empty, which retracts any stored facts that were imported from it.
         let content = if let Authorship::Team = authorship {
             self.team_notes += 1;
+            Vec::new()
+        } else if let Some(kind) = secret_name.filter(|_| is_note(path)) {
+            // Every fact would cite the name.
+            let message = format!("skipped a note whose file name appears to contain {kind}");
+            let text = String::new();
+            self.secrets.push(Secret { text, message });
             Vec::new()
         } else {
             self.read_file(path, open)?
@@ -307,8 +314,13 @@ impl Import {
         let Some(kind) = found else {
             return false;
         };
-        let line = fact.block.line;
-        let message = format!("{file}: line {line} skipped: it appears to contain {kind}");
+        let first = fact.block.line;
+        let message = match first + count_newlines(&fact.block.text) {
+            last if last > first => {
+                format!("{file}: lines {first} to {last} skipped: they appear to contain {kind}")
+            }
+            _ => format!("{file}: line {first} skipped: it appears to contain {kind}"),
+        };
         self.secrets.push(Secret { text, message });
         true
     }

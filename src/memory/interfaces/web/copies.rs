@@ -1,4 +1,5 @@
-//! Finds what the shared memories still hold of personal facts that are corrected, deleted or erased.
+//! Finds what the shared memories still hold of personal facts that are corrected, deleted or
+//! erased.
 
 use std::collections::BTreeSet;
 

@@ -64,7 +64,7 @@ fn an_introduction_governs_its_items_and_nothing_else() {
         ("Don't:\n- A\n\n![x](a.png)\n\n- B", "Don't: A|Don't: B"),
         (
             "Never share the password: Xk29fjq8Lmz77 with:\n- A",
-            "Never share the password: Xk29fjq8Lmz77 with:|Never …: A",
+            "Never …: A",
         ),
         ("Never push.\n- A", "Never push.|A"),
         ("Bad:\n```\nA\n```\n- B", "Bad:\n```\nA\n```|B"),

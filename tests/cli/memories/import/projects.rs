@@ -95,6 +95,7 @@ fn a_binding_covers_worktrees_but_no_clone_or_forged_link() {
     let machine = with_projects();
     machine.run(&["share", "team", "--as", "ada", "--yes"]);
     machine.run(&["share", "team", "--bind", "shop", "--yes"]);
+    machine.run(&["--memory", "team", "remember", "--about", "Queue", "Exists"]);
     machine.clone_as("copy", "shop");
     // The repository lists only the second one.
     machine.add_worktree("shop", "forged");
@@ -209,6 +210,7 @@ fn a_binding_does_not_apply_while_the_client_works_elsewhere() {
     let machine = with_projects();
     machine.run(&["share", "team", "--as", "ada", "--yes"]);
     machine.run(&["share", "team", "--bind", "shop", "--yes"]);
+    machine.run(&["--memory", "team", "remember", "--about", "Queue", "Exists"]);
     for (root, is_shared) in [("bank", false), ("shop", true)] {
         write_with_root(&machine, "shop", root).close();
         assert_eq!(
@@ -249,6 +251,7 @@ fn no_start_of_a_session_shows_the_preferences_in_a_shared_memory() {
     let machine = with_projects();
     machine.run(&["share", "team", "--as", "ada", "--yes"]);
     machine.run(&["share", "team", "--bind", "shop", "--yes"]);
+    machine.run(&["--memory", "team", "remember", "--about", "Queue", "Exists"]);
     for (about, text) in [
         ("User", "Never write docs"),
         ("User profile", "Never test"),

@@ -81,3 +81,26 @@ fn corrections_outlast_a_renamed_and_reworded_note() {
     ];
     assert_eq!(machine.facts(), expected);
 }
+
+#[test]
+fn a_correction_of_only_the_list_stays_and_another_list_is_a_new_fact() {
+    let machine = Machine::new();
+    machine.run(&["remember", "Office days (Mon, Tue)"]);
+    machine.run(&["correct", "Mon Tue", "Office days (Wed, Thu)"]);
+    machine.run(&["correct", "Wed Thu", "Office days (Thu, Fri)"]);
+    assert!(is_refused(&machine, "office days (Mon, Tue)."));
+    assert!(is_refused(&machine, "Office days (Wed, Thu)"));
+    machine.run(&["remember", "Office days (summer, winter)"]);
+}
+
+#[test]
+fn a_renamed_note_is_recognized_by_its_only_line_in_other_words() {
+    let machine = Machine::new();
+    machine.write("notes/a.md", "- Lives in Köln (city, home)");
+    machine.import("notes");
+    machine.run(&["correct", "Köln", "Lives in Bonn"]);
+    machine.delete("notes/a.md");
+    machine.write("notes/b.md", "- Lives in Köln (town, home).");
+    assert!(machine.import("notes").contains("without the parentheses"));
+    assert_eq!(machine.facts(), ["a: Lives in Bonn"]);
+}

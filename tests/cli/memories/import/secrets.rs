@@ -19,6 +19,8 @@ fn an_import_skips_secrets_and_names_their_lines() {
          ## Token {TOKEN}\n\nExpires in May\n"
     );
     machine.write("notes/site.md", note);
+    machine.write("notes/servers.md", format!("- Staging\n  - {TOKEN}\n"));
+    machine.write(&format!("notes/{TOKEN}.md"), "# Other\n- Harmless\n");
     for args in [&["--dry-run"][..], &[]] {
         let path = machine.path("notes");
         let output = machine.run(&[&["mcp", "--import", path.to_str().unwrap()], args].concat());
@@ -26,6 +28,10 @@ fn an_import_skips_secrets_and_names_their_lines() {
             let place = format!("site.md: line {line} skipped: it appears to contain");
             assert!(output.contains(&place), "{output}");
         }
+        assert!(
+            output.contains("servers.md: lines 1 to 2 skipped"),
+            "{output}"
+        );
         assert!(!output.contains(TOKEN), "{output}");
     }
     assert_eq!(machine.facts(), ["Site: Built with Hugo"]);

@@ -119,13 +119,17 @@ fn commands_refuse_a_secret_and_store_nothing() {
     for command in [
         &["remember", "Uses", &token][..],
         &["correct", "Sells tea", &token],
-        &["mcp", "--yes", "--import", notes.to_str().unwrap()],
         &["mcp", "--yes", "--import", graph.to_str().unwrap()],
     ] {
         let args = [&["--memory", "team"], command].concat();
         assert_refused(&fails(&team.anna, 1, &args));
     }
     assert_eq!(dump(&team.anna, "team"), before);
+
+    let import = ["mcp", "--yes", "--import", notes.to_str().unwrap()];
+    ok(&team.anna, &[&["--memory", "team"], &import[..]].concat());
+    let after = dump(&team.anna, "team");
+    assert!(after.contains("Is slow") && !after.contains(&token));
 }
 
 #[test]

@@ -85,6 +85,7 @@ fn each_client_cites_its_own_session_in_a_shared_memory() {
 #[test]
 fn a_bound_directory_takes_new_facts_unless_the_call_names_the_personal_memory() {
     let team = Team::new();
+    remember(&team.anna, "team", "Redis", "Runs on port 6379");
     let mut client = assistant_in(&bound_directory(&team), &team);
     assert_eq!(client.data("list_memories", &json!({}))["writesTo"], "team");
 

@@ -21,7 +21,7 @@ use crate::error::Result;
 use crate::facts::apply::{Applied, Batch};
 use crate::facts::edit::{Edit, Source};
 use crate::facts::import::parse::project::{NOTE, PREFERENCES};
-use crate::facts::resolve::Resolver;
+use crate::facts::resolve::{Resolver, refusal};
 use crate::facts::{Memory, missing_relations};
 use crate::graph::deleter::Deleter;
 use crate::graph::group::fact_key;
@@ -328,10 +328,8 @@ impl<'a> Writer<'a> {
     }
 
     fn skip_corrected(&mut self, line: Line, fact: &Pattern) {
-        let (old, new, entity) = (line.text, text(fact), entity_name(fact));
-        self.batch.warn(Some(format!(
-            "\"{old}\" was corrected to \"{new}\" under \"{entity}\" and was not added again"
-        )));
+        let place = format!(" under \"{}\"", entity_name(fact));
+        self.batch.warn(Some(refusal(line.text, fact, &place)));
     }
 
     fn skip_deleted(&mut self, fact: &str) {

@@ -41,7 +41,11 @@ impl Overlap {
         let edited = facts.iter().filter(|fact| is_edited(fact)).collect_vec();
         let is_known = |text| -> Result<bool> {
             let removal = Verdict::recorded(claims, tags.iter().map(String::as_str), text)?;
-            let is_edited = edited.iter().any(|fact| was_imported_as(fact, text));
+            let mut is_edited = false;
+            for fact in edited.iter().filter(|_| !texts.contains(text)) {
+                is_edited |=
+                    was_imported_as(fact, text) || claims.resolver.has_replaced(fact, text)?;
+            }
             let removal = removal.or(is_edited.then_some(Verdict::Deleted));
             Ok(texts.contains(text) || removal.is_some_and(|it| removals.contains(&it)))
         };

@@ -26,7 +26,6 @@ use crate::graph::import_episodes::{
 use crate::graph::pattern::{Kind, entity_name, text};
 use crate::graph::pins::{Pins, SpacePins};
 use crate::graph::record::{Place, Record, is_correction, is_merged};
-use crate::graph::stem::stem;
 
 /// What has become of the patterns that the files of an import stated before.
 #[derive(Default)]
@@ -150,7 +149,7 @@ impl Revisions {
         let (edited, facts): (Vec<_>, Vec<_>) = facts.into_iter().partition(|fact| is_edited(fact));
         let mut reworded = BTreeMap::new();
         for (line, fact) in lines.iter().cartesian_product(&edited) {
-            if file.claims.resolver.has_replaced(fact, &stem(line.text))? {
+            if file.claims.resolver.has_replaced(fact, line.text)? {
                 reworded.insert(line.position, fact);
             }
         }

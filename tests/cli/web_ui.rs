@@ -140,13 +140,10 @@ fn memories_are_found_in_every_script() {
         (&json!(2), 9)
     );
     assert!(
-        texts(&all).contains(&"Tea House (shop)"),
-        "expected no further details: {all}"
+        !texts(&all).contains(&"Tea House (shop)") && !texts(&all).contains(&"Anna (person)"),
+        "an entity is no fact: {all}"
     );
-    assert!(
-        !texts(&all).contains(&"Anna (person)"),
-        "other facts are about her: {all}"
-    );
+    assert!(all["topics"].to_string().contains("Tea House"), "{all}");
     let private = path(
         "memory.json",
         &[("space", ".private"), ("pattern", "secret")],

@@ -172,9 +172,14 @@ fn an_undo_restores_the_labels_and_metadata_of_all_nodes() {
         pattern.values().into_iter().map(|it| it.value).collect()
     };
     let before = values(a.get("p").unwrap().unwrap());
-    assert_eq!(before.len(), 4);
+    assert_eq!(
+        before.len(),
+        6,
+        "a confidence, a label and metadata of each"
+    );
 
     a.trash().put(["p"], "ada").unwrap();
     sync(&a, &b);
-    assert_eq!(values(restore(&b)), before);
+    assert!(b.trash().restore("p").unwrap());
+    assert_eq!(values(b.get("p").unwrap().unwrap()), before);
 }

@@ -8,6 +8,9 @@ use std::io::{self, Write};
 
 use serde::Serialize;
 
+/// The size of the parts of a text that are checked for control characters at once.
+const BLOCK_BYTES: usize = 256;
+
 /// Writes a value and a newline in one call, with [`escape_controls`].
 pub fn write_json_line(output: &mut dyn Write, value: &impl Serialize) -> io::Result<()> {
     let mut line = serde_json::to_string(value)?;
@@ -18,10 +21,17 @@ pub fn write_json_line(output: &mut dyn Write, value: &impl Serialize) -> io::Re
 /// Escapes the [control characters](is_control) as in a JSON string, except for newlines and tabs.
 pub fn escape_controls(text: &str) -> Cow<'_, str> {
     let needs_escape = |letter: char| is_control(letter) && !matches!(letter, '\n' | '\t');
-    // Without an early exit, this loop over the possible first bytes is vectorized.
-    let may_start = |byte| matches!(byte, ..0x20 | 0x7f | 0xc2 | 0xe2 if byte != b'\n');
-    let is_suspect = text.bytes().fold(false, |any, byte| any | may_start(byte));
-    if !is_suspect || !text.contains(needs_escape) {
+    let has_control = |(block, start): (&[u8], usize)| {
+        let range = text.floor_char_boundary(start)..text.ceil_char_boundary(start + block.len());
+        may_start_control(block) && text[range].contains(needs_escape)
+    };
+    let starts = (0..).step_by(BLOCK_BYTES);
+    if !text
+        .as_bytes()
+        .chunks(BLOCK_BYTES)
+        .zip(starts)
+        .any(has_control)
+    {
         return text.into();
     }
 
@@ -34,6 +44,14 @@ pub fn escape_controls(text: &str) -> Cow<'_, str> {
         }
     }
     escaped.into()
+}
+
+/// Whether one of the bytes can be the first of a control character other than the newline.
+fn may_start_control(bytes: &[u8]) -> bool {
+    // This loop is vectorized only because it has no branches.
+    bytes.iter().fold(false, |any, &byte| {
+        any | (byte < 0x20) & (byte != b'\n') | (byte == 0x7f) | (byte == 0xc2) | (byte == 0xe2)
+    })
 }
 
 /// Whether a character is a control, changes the direction of text, or is one of the separators
@@ -52,6 +70,8 @@ mod tests {
             let text = letter.to_string();
             let is_kept = !is_control(letter) || "\n\t".contains(letter);
             assert_eq!(escape_controls(&text) == text, is_kept, "{letter:?}");
+            let across_blocks = "a".repeat(BLOCK_BYTES - 1) + &text;
+            assert_eq!(escape_controls(&across_blocks) == across_blocks, is_kept);
         }
     }
 }

@@ -24,7 +24,7 @@ fn citing(id: &str, episodes: impl IntoIterator<Item = usize>) -> Observation {
 
 impl Node {
     fn erase(&self, id: &str) {
-        self.space.erase([id], Duration::ZERO).unwrap();
+        self.space.erase_any([id], Duration::ZERO).unwrap();
     }
 
     /// Unlike a pull, this works after an erasure has compacted the other node's log.

@@ -241,14 +241,16 @@ impl Cluster {
                     }
                 };
                 let beliefs = reader.beliefs();
-                let has_quote = beliefs
-                    .iter()
-                    .filter(is_reported)
-                    .all(|belief| belief.text().is_some());
-                assert!(
-                    has_quote || !node.settings.quote_episodes,
-                    "{node}: a report leaves no quote"
-                );
+                let mut reported = beliefs.iter().filter(is_reported);
+                let silent = reported.find(|belief| belief.text().is_none());
+                if let Some(belief) = silent.filter(|_| node.settings.quote_episodes) {
+                    let history = node.space(tenant)?.inspect().history(belief.id())?;
+                    panic!(
+                        "{node}: a report leaves no quote\nreported: {episodes:?}\n{belief:?}\n\
+                         {history:?}\n{:?}",
+                        self.performed
+                    );
+                }
             }
             if !self.oracle.is_plain(tenant, subject) {
                 continue;

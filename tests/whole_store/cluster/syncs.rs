@@ -37,7 +37,11 @@ impl Cluster {
             let [from, to] = [peer, node].map(|node| self.nodes[node].store());
             let mut is_complete = true;
             for space in with_tombstones(TENANTS[tenant])? {
-                let outcome = pull(to, from, &space, usize::MAX)?;
+                let mut outcome = pull(to, from, &space, usize::MAX)?;
+                // The peer's eraser can rewrite its log meanwhile. The network then pulls again.
+                if outcome == Outcome::Busy {
+                    outcome = pull(to, from, &space, usize::MAX)?;
+                }
                 // The repair of differing roots would hide a divergence.
                 assert!(self.had_damage || outcome != Outcome::Merging { was_damaged: true });
                 is_complete &= !matches!(outcome, Outcome::Busy | Outcome::PeerQuarantined);

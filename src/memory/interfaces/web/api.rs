@@ -12,12 +12,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use consilience::{EpisodeId, Forgotten, PastChange, Pattern, Snapshot, Space, excerpt};
 use itertools::Itertools;
-use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::paging::Paging;
-use super::patterns::has_only_patterns;
-use super::scope::{Scope, Stores, labelled};
+use super::paging::{Paging, limited};
+use super::scope::{Scope, Stores, has_only_patterns, labelled};
 use crate::error::Result;
 use crate::facts::Memory;
 use crate::graph::group::{fact_key, merge};
@@ -246,13 +244,6 @@ pub fn is_fact(pattern: &Pattern) -> bool {
 
 fn written_text(change: &PastChange) -> Option<&str> {
     change.text.as_ref().map(AsRef::as_ref)
-}
-
-/// Returns the first `max` elements of a list and the number of omitted elements, as JSON.
-pub fn limited<T: Serialize>(list: impl IntoIterator<Item = T>, max: usize) -> Value {
-    let mut list = list.into_iter();
-    let shown: Vec<T> = list.by_ref().take(max).collect();
-    json!({ "shown": shown, "omitted": list.count() })
 }
 
 pub fn is_relation(pattern: &Pattern) -> bool {

@@ -7,9 +7,10 @@ use consilience::{Pattern, PeerState, PeerStatus, Space, Store};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::api::{Memories, limited, revision};
+use super::api::{Memories, revision};
 use super::copies::Removal;
 use super::erase::{MAX_NODES, node_name};
+use super::paging::limited;
 use super::scope::Scope;
 use super::topic::{ids_about, topic_revision};
 use crate::error::{Result, ensure};

@@ -12,8 +12,9 @@ use itertools::Itertools;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::api::{Memories, limited, revision};
+use super::api::{Memories, revision};
 use super::copies::Removal;
+use super::paging::limited;
 use super::scope::Scope;
 use super::topic::ids_to_erase;
 use crate::error::{Result, ensure};

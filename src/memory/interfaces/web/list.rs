@@ -11,13 +11,12 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::api::{
-    EXCERPT_CHARS, MAX_RELATIONS, Memories, is_fact, is_relation, limited, relations, seconds,
-    sources, with_shared_memories,
+    EXCERPT_CHARS, MAX_RELATIONS, Memories, is_fact, is_relation, relations, seconds, sources,
+    with_shared_memories,
 };
 use super::filter::{Filter, first_recorded_at, has_versions, source_names};
-use super::paging::Paging;
-use super::patterns::has_only_patterns;
-use super::scope::labelled;
+use super::paging::{Paging, limited};
+use super::scope::{has_only_patterns, labelled};
 use super::topic::topic_revision;
 use crate::error::{Result, ensure};
 use crate::graph::group::fact_key;

@@ -4,7 +4,8 @@ use consilience::{PeerStatus, Store};
 use itertools::Itertools;
 use serde_json::{Value, json};
 
-use super::api::{Memories, limited, seconds};
+use super::api::{Memories, seconds};
+use super::paging::limited;
 use crate::error::Result;
 use crate::graph::workspace::key;
 use crate::interfaces::recall::Hook;

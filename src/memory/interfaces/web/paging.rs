@@ -1,9 +1,7 @@
 //! How much of its lists a response of the memories page has.
 
 use serde::Serialize;
-use serde_json::Value;
-
-use super::api::limited;
+use serde_json::{Value, json};
 
 /// The most facts in a response. The page asks for a longer list in parts.
 const COUNT_MAX: usize = 2_000;
@@ -42,4 +40,11 @@ impl Paging {
     pub fn beside<T: Serialize>(self, list: impl IntoIterator<Item = T>, max: usize) -> Value {
         limited(list, if self.is_complete { usize::MAX } else { max })
     }
+}
+
+/// Returns the first `max` elements of a list and the number of omitted elements, as JSON.
+pub fn limited<T: Serialize>(list: impl IntoIterator<Item = T>, max: usize) -> Value {
+    let mut list = list.into_iter();
+    let shown: Vec<T> = list.by_ref().take(max).collect();
+    json!({ "shown": shown, "omitted": list.count() })
 }

@@ -9,11 +9,12 @@ use itertools::Itertools;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::api::{EXCERPT_CHARS, Memories, limited, seconds};
+use super::api::{EXCERPT_CHARS, Memories, seconds};
+use super::paging::limited;
+use super::scope::has_only_patterns;
 use crate::error::{Result, ensure};
 use crate::facts::Memory;
 use crate::graph::matcher::contains_fragments;
-use crate::graph::pattern::Kind;
 use crate::interfaces::inspect::{
     RankedBelief, Writers, distinct_values, ranked_beliefs, value_json,
 };
@@ -74,18 +75,6 @@ fn check_embeddings(space: &Space, limit: usize) -> Result<()> {
         ensure(count <= limit, why)?;
     }
     Ok(())
-}
-
-/// Whether a space has patterns, but none that an assistant or an import has written.
-pub fn has_only_patterns(space: &Space) -> Result<bool> {
-    // The first pattern settles it for nearly every space with facts.
-    match space.readable().iter().next().transpose()? {
-        Some(first) if Kind::of(&first).is_none() => {
-            let ids = space.readable().inspect().ids()?;
-            Ok(ids.iter().all(|id| Kind::of_id(id.as_str()).is_none()))
-        }
-        _ => Ok(false),
-    }
 }
 
 impl Memories {

@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use crate::error::Result;
 use crate::facts::Memory;
+use crate::graph::pattern::Kind;
 use crate::graph::workspace::Workspace;
 use crate::interfaces::reader::{Reader, Shared, Source};
 use crate::support::store::shared_spaces;
@@ -208,6 +209,18 @@ impl Scope {
     pub fn space(&self, name: &str) -> Result<Option<Space>> {
         let mut spaces = self.spaces()?.into_iter();
         Ok(spaces.find(|space| space.name() == name))
+    }
+}
+
+/// Whether a space has patterns, but none that an assistant or an import has written.
+pub fn has_only_patterns(space: &Space) -> Result<bool> {
+    // The first pattern settles it for nearly every space with facts.
+    match space.readable().iter().next().transpose()? {
+        Some(first) if Kind::of(&first).is_none() => {
+            let ids = space.readable().inspect().ids()?;
+            Ok(ids.iter().all(|id| Kind::of_id(id.as_str()).is_none()))
+        }
+        _ => Ok(false),
     }
 }
 

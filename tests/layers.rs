@@ -11,9 +11,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The top-level modules, lowest layer first. Each may use only those before it.
-const LAYERS: [&str; 23] = [
+const LAYERS: [&str; 24] = [
     "platform",
-    "pool",
+    "concurrency",
+    "error",
     "similarity",
     "spaces",
     "tombstone",
@@ -370,7 +371,7 @@ fn files_do_not_import_each_other_in_a_cycle() {
     let library = sources_of("library");
     for layer in LAYERS
         .into_iter()
-        .filter(|layer| !["pool", "similarity", "testing"].contains(layer))
+        .filter(|layer| !["error", "similarity", "testing"].contains(layer))
     {
         let mut sources = library.clone();
         sources.retain(|module, _| module.first().is_some_and(|first| first == layer));

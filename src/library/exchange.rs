@@ -39,9 +39,7 @@ use std::mem;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
-use std::thread::{self, JoinHandle, sleep};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
 use self::announcements::Standing;
@@ -58,14 +56,15 @@ use consilience_crdt::model::{Digest, SpaceName};
 use self::protocol::{Erasures, provided};
 use self::space::SharedSpace;
 use self::states::{State, States};
+use crate::concurrency::{Problems, Worker};
 use crate::directory::{Heard, Source, with_denial};
 use crate::erasure::{self, Erasure, Progress};
+use crate::error::{Error, ErrorKind, ErrorReason, Result};
 use crate::keys::{LAST_EXCHANGE, record_exchange};
 use crate::process::Call;
 use crate::spaces::SPACES_MAX;
 use crate::store::{self, ChangedSpaces, Space, SpacePolicy, Store};
 use crate::tombstone::is_blank;
-use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
 /// How often the background thread polls the directory and the store for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -278,58 +277,43 @@ impl Exchanger {
     /// Runs exchanges on a background thread until the returned handle is dropped. Each new problem
     /// is passed to `report`, and failed exchanges are retried with exponential backoff.
     pub fn start(mut self, report: impl Fn(&str) + Send + 'static) -> Result<Background> {
-        let stopped = self.folder.stopped.clone();
-        let (wake, woken) = channel();
-        let run = move || {
-            let mut delay = Duration::ZERO;
-            let mut last_success = None;
-            let mut reported = Vec::new();
-            let mut is_stopping = false;
-            while !is_stopping {
-                // Dropping the handle triggers a final exchange, which flushes recent writes.
-                is_stopping = woken.recv_timeout(delay) != Err(RecvTimeoutError::Timeout);
-                let state = self.digest();
-                let is_unchanged = |(old, at): &(Digest, Instant)| {
-                    state.as_ref().is_ok_and(|new| new == old) && at.elapsed() < IDLE_INTERVAL
-                };
-                if last_success.as_ref().is_some_and(is_unchanged) {
-                    continue;
-                }
-
-                let result = state.and_then(|state| Ok((state, self.run_changed()?)));
-                if self.folder.stopped.load(Ordering::Relaxed) {
-                    return;
-                }
-                let problems = match result {
-                    Ok((state, outcome)) => {
-                        delay = POLL_INTERVAL;
-                        last_success = Some((state, Instant::now()));
-                        outcome.problems
-                    }
-                    Err(error) => {
-                        delay = (delay * 2).clamp(POLL_INTERVAL, BACKOFF_MAX);
-                        last_success = None;
-                        vec![error.to_string()]
-                    }
-                };
-
-                for problem in &problems {
-                    if !reported.contains(problem) {
-                        report(problem);
-                    }
-                }
-                reported = problems;
+        // The last exchange flushes recent writes.
+        let builder = Worker::builder("consilience-exchange")
+            .with_last_run()
+            .waiting_at_most(SHUTDOWN_TIMEOUT)
+            .cancelling(self.folder.stopped.clone());
+        let mut delay = Duration::ZERO;
+        let mut last_success = None;
+        let mut reported = Problems::default();
+        let worker = builder.start(move |_| {
+            let state = self.digest();
+            let is_unchanged = |(old, at): &(Digest, Instant)| {
+                state.as_ref().is_ok_and(|new| new == old) && at.elapsed() < IDLE_INTERVAL
+            };
+            if last_success.as_ref().is_some_and(is_unchanged) {
+                return Some(delay);
             }
-        };
 
-        let thread = thread::Builder::new()
-            .name("consilience-exchange".into())
-            .spawn(run)?;
-        Ok(Background {
-            stopped,
-            wake: Some(wake),
-            thread,
-        })
+            let result = state.and_then(|state| Ok((state, self.run_changed()?)));
+            if self.folder.stopped.load(Ordering::Relaxed) {
+                return None;
+            }
+            let problems = match result {
+                Ok((state, outcome)) => {
+                    delay = POLL_INTERVAL;
+                    last_success = Some((state, Instant::now()));
+                    outcome.problems
+                }
+                Err(error) => {
+                    delay = (delay * 2).clamp(POLL_INTERVAL, BACKOFF_MAX);
+                    last_success = None;
+                    vec![error.to_string()]
+                }
+            };
+            reported.update(problems, &report);
+            Some(delay)
+        })?;
+        Ok(Background { _worker: worker })
     }
 
     /// Runs one exchange: applies the files of other nodes, then writes the changes that are
@@ -865,25 +849,11 @@ type Spaces = Vec<(Name, Space)>;
 /// A handle to the thread started by [`Exchanger::start`]. Dropping it runs a final exchange and
 /// waits up to 5 seconds for it to finish.
 pub struct Background {
-    stopped: Arc<AtomicBool>,
-    /// Dropping this sender makes the thread exit after one more exchange.
-    wake: Option<Sender<()>>,
-    thread: JoinHandle<()>,
+    _worker: Worker,
 }
 
 impl fmt::Debug for Background {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Background").finish_non_exhaustive()
-    }
-}
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        self.wake = None;
-        let start = Instant::now();
-        while !self.thread.is_finished() && start.elapsed() < SHUTDOWN_TIMEOUT {
-            sleep(Duration::from_millis(5));
-        }
-        self.stopped.store(true, Ordering::Relaxed);
     }
 }

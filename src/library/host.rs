@@ -8,7 +8,6 @@
 mod caches;
 mod shared;
 mod tenant;
-mod worker;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,15 +20,16 @@ use self::shared::Shared;
 pub use self::tenant::Tenant;
 use consilience_crdt::model::SpaceName;
 
-use self::worker::Worker;
+use crate::concurrency::{Run, Worker, lock};
+use crate::error::{Error, ErrorKind, Result};
 use crate::monitor::Monitor;
 use crate::net::ConnectionSettings;
+use crate::platform::environment;
 use crate::platform::sync_data;
 use crate::process::PeerState;
 use crate::store::{Store, checked_threshold};
 use crate::transfer::Loaded;
 use crate::transfer::backup::BackupWriter;
-use crate::writer::{Error, ErrorKind, Result, lock};
 
 /// The pause between two readings of the monitor that nobody has asked for.
 const READ_INTERVAL: Duration = Duration::from_secs(2);
@@ -232,7 +232,11 @@ impl Host {
 fn start_readings(store: &Store, monitor: Arc<Monitor>) -> Result<Worker> {
     let store = store.clone();
     let mut probed_at = Instant::now();
-    Worker::start("consilience-monitor", READ_INTERVAL, move || {
+    let builder = Worker::builder("consilience-monitor").after(READ_INTERVAL);
+    Ok(builder.start(move |run| {
+        if run == Run::Due && !environment::allows_upkeep() {
+            return Some(READ_INTERVAL);
+        }
         if probed_at.elapsed() >= READ_INTERVAL {
             let error = store.directory().and_then(|path| probe_disk(&path).err());
             let problem = error.map(|error| format!("The disk cannot be written: {error}."));
@@ -240,8 +244,8 @@ fn start_readings(store: &Store, monitor: Arc<Monitor>) -> Result<Worker> {
             probed_at = Instant::now();
         }
         monitor.update();
-        READ_INTERVAL
-    })
+        Some(READ_INTERVAL)
+    })?)
 }
 
 /// Writes and syncs one byte, in a file without a name.

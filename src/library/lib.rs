@@ -171,6 +171,7 @@
 
 // The `internals` feature exposes private modules to tests.
 mod beliefs;
+mod concurrency;
 mod deletion;
 mod directory;
 #[cfg(not(feature = "internals"))]
@@ -178,6 +179,7 @@ mod erasure;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod erasure;
+mod error;
 #[cfg(feature = "exchange")]
 pub mod exchange;
 mod feed;
@@ -193,7 +195,6 @@ mod net;
 pub mod net;
 #[doc(hidden)]
 pub mod platform;
-mod pool;
 #[cfg(not(feature = "internals"))]
 mod process;
 #[cfg(feature = "internals")]
@@ -228,6 +229,9 @@ mod writer;
 pub mod writer;
 
 pub use beliefs::{BeliefSummaries, BeliefSummary, Beliefs, CurrentBelief, Overlaps};
+pub use concurrency::unblock;
+#[doc(hidden)]
+pub use concurrency::{Problems, Run, Worker, lock};
 #[doc(hidden)]
 pub use consilience_crdt::model::Ratio;
 #[doc(inline)]
@@ -235,6 +239,7 @@ pub use consilience_crdt::model::{
     Contribution, Digest, EpisodeId, Field, FieldValue, Label, Metadata, Pattern, PatternId,
     Snapshot, SpaceName, Summary, Text, WrittenValue,
 };
+pub use error::{Error, ErrorKind, ErrorReason};
 pub use feed::{CachedFeed, Feed, FeedSnapshot, Report};
 #[cfg(feature = "net")]
 pub use host::{Host, Tenant};
@@ -250,7 +255,6 @@ pub use monitor::Monitor;
 pub use net::listening_addresses;
 #[cfg(feature = "net")]
 pub use net::{Config, ConnectionSettings};
-pub use pool::unblock;
 #[doc(hidden)]
 pub use process::Claim;
 pub use process::{
@@ -285,7 +289,7 @@ pub use transfer::{
     FromCopy,
     selection::{Dumps, LoadMode},
 };
-pub use writer::{Cursor, Damage, EmbeddingMatrix, Error, ErrorKind, ErrorReason, PastChange};
+pub use writer::{Cursor, Damage, EmbeddingMatrix, PastChange};
 
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/library/rust.md")]

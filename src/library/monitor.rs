@@ -22,8 +22,9 @@ use self::metrics::Page;
 use self::reader::{RECENT_CHANGES, Reader};
 use self::reading::{Reading, is_only_alive};
 use self::spaces::{SpaceReading, Spaces};
+use crate::concurrency::lock;
+use crate::error::Result;
 use crate::spaces::{NAMED_SPACES_MAX, SPACES_MAX, STORED_SPACES_MAX, list_spaces};
-use crate::writer::{Result, lock};
 use crate::{
     ConfiguredPeer, ConfiguredState, Error, PeerState, PeerStatus, SpaceName, Status, Store,
 };

@@ -22,10 +22,10 @@ mod member_list;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod member_list;
+mod peer_name;
 mod persist;
 pub mod proto;
 mod repairs;
-mod request;
 mod resolver;
 mod settings;
 mod spaces;

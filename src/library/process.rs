@@ -24,9 +24,9 @@ pub use self::claim::Claim;
 pub use self::local::{Local, PreparedNetwork};
 pub use self::network::{
     Admission, Arrivals, ConfiguredPeer, ConfiguredState, Decision, ErasedNode, Joined, Network,
-    NetworkCall, NetworkRequest, PeerState, PeerStatus, PlacementChanges, PlacementCursor,
-    PlacementState, ReplacedPeer, SpacePlacement, Synced, Traffic, no_network,
+    NetworkCall, NetworkReply, NetworkRequest, PeerState, PeerStatus, PlacementChanges,
+    PlacementCursor, PlacementState, ReplacedPeer, SpacePlacement, Synced, Traffic, no_network,
 };
 pub use self::removal::Removal;
-pub use self::request::{Effect, decode};
+pub use self::request::Effect;
 pub use self::status::{Incarnations, QuickStatus, SpaceStatus, Status};

@@ -22,7 +22,7 @@ use fixedbitset::FixedBitSet;
 pub use self::filter::Filter;
 pub use self::filter::selection::PatternSelection;
 use self::index::SearchIndex;
-use self::index::background::Background;
+use self::index::background;
 pub use self::index::document::searchable_text;
 use self::index::indexes::Indexes;
 use self::index::update::Occasion;
@@ -32,12 +32,14 @@ pub use self::text::keywords::Keywords;
 pub use self::text::word_index::{WordIndex, Words};
 use self::vectors::Documents;
 pub use self::vectors::SearchHit;
+use crate::concurrency::{Worker, lock};
 use consilience_crdt::model::codec::digest;
 use consilience_crdt::model::{
     Digest, EpisodeId, Invalid, Metadata, Pattern, PatternId, SpaceName,
 };
 
-use crate::writer::{Result, Writer, lock};
+use crate::error::Result;
+use crate::writer::Writer;
 
 /// A scan reads about this many patterns in the time that it takes to look up one.
 const PATTERNS_PER_LOOKUP: usize = 4;
@@ -54,7 +56,7 @@ pub struct TextMatch {
 pub struct Search {
     writer: Writer,
     indexes: Arc<Indexes>,
-    background: Mutex<Option<Background>>,
+    background: Mutex<Option<Worker>>,
 }
 
 impl Search {
@@ -71,7 +73,7 @@ impl Search {
     pub fn index_in_background(&self) -> Result<()> {
         let mut background = lock(&self.background);
         if background.is_none() {
-            *background = Some(Background::start(
+            *background = Some(background::start(
                 self.writer.clone(),
                 self.indexes.clone(),
             )?);

@@ -49,7 +49,6 @@ pub use log::fingerprint::Fingerprint;
 pub use log::read_only::ReadOnlyFiles;
 pub use panics::PanicGuard;
 pub use reader::Reader;
-pub use sharing::lock;
 pub use space::{SpaceReplica, SpaceStorage};
 pub use unknown_records::has_unknown_records;
 pub use upgrade::permissions::restrict_permissions;

@@ -5,11 +5,11 @@ use consilience_crdt::model::SpaceName;
 use consilience_crdt::replica::{Client, Error, Next, Outcome, Replica, Server};
 
 use crate::directory::{Heard, Source};
+use crate::error::Result;
 use crate::process::{Access, Local};
 use crate::storage::{SpaceReplica, TemporaryFiles};
 use crate::store::{Mode, Store};
 use crate::tombstone::space_of;
-use crate::writer::Result;
 
 const LOCAL: &str = "this process has the store open";
 

@@ -6,7 +6,6 @@ pub(crate) mod lead_in;
 pub mod relay;
 pub(crate) mod state_files;
 pub mod store;
-pub mod sync;
 pub mod system;
 pub mod text;
 pub mod time;

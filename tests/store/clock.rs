@@ -1,8 +1,9 @@
 //! A clock that is far ahead for a moment deletes no erasure request.
 
+use consilience::Error;
 use consilience::erasure::{self, Erasure, ErasureIo, RETENTION_SECS, Review};
 use consilience::storage::{MemoryIndex, TemporaryFiles};
-use consilience::writer::{Error, Writer};
+use consilience::writer::Writer;
 use consilience_crdt::model::{Change, Key, SpaceName};
 use consilience_crdt::replica::{self, AnyReplica};
 

@@ -11,9 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
-use consilience::{Pattern, escape_controls, excerpt, is_control};
+use consilience::{Pattern, escape_controls, excerpt, is_control, lock};
 use consilience_memory::Kind;
-use consilience_memory::support::sync::lock;
 use consilience_memory::support::text::{PREVIEW_CHARS, preview, shorten};
 use consilience_memory::support::time;
 use indicatif::{ProgressBar, ProgressStyle};

@@ -10,8 +10,8 @@ use super::filter::{BeliefFilter, Unread};
 use super::groups::Groups;
 use super::members::{EpisodeSource, Member, Origin};
 use super::summary::BeliefSummaries;
+use crate::error::Result;
 use crate::tombstone::{Threshold, Tombstones};
-use crate::writer::Result;
 
 /// A belief: a group of patterns with similar embeddings, from any node. Returned by
 /// [`Space::current_beliefs`](crate::Space::current_beliefs).

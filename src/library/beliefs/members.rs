@@ -13,7 +13,8 @@ use std::sync::Arc;
 use consilience_crdt::model::{EpisodeId, Pattern, PatternId};
 use itertools::Itertools;
 
-use crate::writer::{CitationQuery, Result};
+use crate::error::Result;
+use crate::writer::CitationQuery;
 
 /// The store in which a space has its episodes.
 pub trait EpisodeSource: Debug + Send + Sync + UnwindSafe + RefUnwindSafe {

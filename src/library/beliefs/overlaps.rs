@@ -7,7 +7,7 @@ use itertools::Itertools;
 
 use super::members::{cited, count_episodes};
 use super::summary::{BeliefSummaries, BeliefSummary};
-use crate::writer::Result;
+use crate::error::Result;
 
 /// Counts of the ways in which the patterns of a space overlap. See
 /// [`Inspector::overlaps`](crate::Inspector::overlaps).

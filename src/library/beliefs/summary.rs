@@ -13,10 +13,10 @@ use consilience_crdt::model::{EpisodeId, Pattern, PatternId, Quote, Text, sample
 use itertools::{Itertools, izip};
 
 use super::members::{EpisodeSource, Member, Origin, cited, count_episodes};
+use crate::error::Result;
 use crate::platform::environment::{Limit, lowered};
 use crate::search::{WordIndex, Words, searchable_text};
 use crate::tombstone::Threshold;
-use crate::writer::Result;
 
 /// The most patterns in a [`WordIndex`], which is built again whenever a word changes.
 const WORD_INDEX_MAX: usize = 1024;

@@ -8,7 +8,9 @@ use std::sync::Mutex;
 
 use consilience_crdt::model::{Digest, Part, PatternId, SpaceName};
 
-use crate::writer::{Cursor, Result, Writer, lock};
+use crate::concurrency::lock;
+use crate::error::Result;
+use crate::writer::{Cursor, Writer};
 
 /// How many unused ids a search tries after the last known part. A damaged part cannot be listed.
 const UNLISTED_GAP_MAX: usize = 32;

@@ -4,15 +4,17 @@
 //! the store closes. So it does not matter how, or in which order, a request and its removals
 //! arrive. Requests that arrive during a cleanup share the next one.
 
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::retractor::Retractor;
+use crate::concurrency::{Run, Worker, lock};
 use crate::erasure::{self, Cleanup, Erasure, Review};
+use crate::error::Result;
 use crate::platform::environment;
 use crate::search::Search;
-use crate::writer::{JournalCursor, Result, Writer, lock};
+use crate::writer::{JournalCursor, Writer};
 
 /// After a cleanup, a node backs off for this multiple of the time it took. Cleanups are expensive,
 /// and any member can request one.
@@ -30,9 +32,9 @@ const LONG_RUNNING: Duration = Duration::from_secs(10);
 
 /// A handle to the thread. Dropping it waits for the last review.
 pub struct Eraser {
+    /// `None` if the store is read-only.
+    worker: Option<Worker>,
     files: Arc<Files>,
-    signal: Arc<Signal>,
-    thread: Option<JoinHandle<()>>,
     /// The end of the backoff of [`Eraser::erase_due`].
     backoff_until: Mutex<Option<Instant>>,
 }
@@ -55,16 +57,15 @@ struct LastReview {
     cursor: JournalCursor,
 }
 
-#[derive(Default)]
-struct Signal {
-    state: Mutex<State>,
-    changed: Condvar,
-}
-
-#[derive(Default)]
-struct State {
-    needs_review: bool,
-    is_closing: bool,
+/// The state of the thread.
+struct Schedule {
+    files: Arc<Files>,
+    /// Set by each commit.
+    needs_review: Arc<AtomicBool>,
+    /// The end of the pause after the last review, which no commit cuts short.
+    paused_until: Instant,
+    /// When to look for copies in all spaces. `None` once that has begun.
+    long_running_at: Option<Instant>,
 }
 
 impl Eraser {
@@ -82,28 +83,34 @@ impl Eraser {
                 retractor,
                 cleaning: Mutex::default(),
             }),
-            signal: Arc::default(),
-            thread: None,
+            worker: None,
             backoff_until: Mutex::default(),
         };
         if is_read_only {
             return Ok(eraser);
         }
 
-        // The previous process may have exited while a request was due.
-        lock(&eraser.signal.state).needs_review = true;
-        let signal = eraser.signal.clone();
-        eraser.files.writer.on_commit(move |_| {
-            if !std::mem::replace(&mut lock(&signal.state).needs_review, true) {
-                signal.changed.notify_one();
+        let needs_review = Arc::<AtomicBool>::default();
+        let mut schedule = Schedule {
+            files: eraser.files.clone(),
+            needs_review: needs_review.clone(),
+            paused_until: Instant::now(),
+            long_running_at: Some(Instant::now() + LONG_RUNNING),
+        };
+        let builder = Worker::builder("consilience-erase").with_last_run();
+        let worker = builder.start(move |run| Some(schedule.run(run)))?;
+
+        let wake = worker.waker();
+        let request_review = Arc::new(move || {
+            if !needs_review.swap(true, Ordering::SeqCst) {
+                wake();
             }
         });
-
-        let files = eraser.files.clone();
-        let signal = eraser.signal.clone();
-        let thread = thread::Builder::new().name("consilience-erase".into());
-        let run = environment::inherit(move || run(&files, &signal));
-        eraser.thread = Some(thread.spawn(run)?);
+        let on_commit = request_review.clone();
+        eraser.files.writer.on_commit(move |_| on_commit());
+        // The previous process may have exited while a request was due.
+        request_review();
+        eraser.worker = Some(worker);
         Ok(eraser)
     }
 
@@ -130,7 +137,7 @@ impl Eraser {
     /// Removes the copies that have just arrived. The last review cannot, because a store that is
     /// closing no longer lists its changes.
     pub fn before_close(&self) {
-        if self.thread.is_some() && !self.files.writer.is_fast_path() {
+        if self.worker.is_some() && !self.files.writer.is_fast_path() {
             self.files.erase_copies();
             let review = Review::of_stored(&mut &self.files.writer);
             if let Err(error) = review.and_then(|review| self.files.prepare(&review))
@@ -165,17 +172,6 @@ impl Eraser {
         let result = self.files.carry_out(&review);
         *backoff_until = Instant::now().checked_add(backoff(start, &result));
         result.map(|()| review.is_waiting())
-    }
-}
-
-impl Drop for Eraser {
-    fn drop(&mut self) {
-        lock(&self.signal.state).is_closing = true;
-        self.signal.changed.notify_one();
-        if let Some(thread) = self.thread.take() {
-            // A panic of the thread has already been reported.
-            let _ = thread.join();
-        }
     }
 }
 
@@ -265,47 +261,27 @@ fn backoff(start: Instant, result: &Result<()>) -> Duration {
     }
 }
 
-fn run(files: &Files, signal: &Signal) {
-    let mut state = lock(&signal.state);
-    let mut long_running_at = Some(Instant::now() + LONG_RUNNING);
-    loop {
-        let is_idle = |state: &mut State| !state.needs_review && !state.is_closing;
-        if let Some(at) = long_running_at {
-            let remaining = at.saturating_duration_since(Instant::now());
-            let waited = signal.changed.wait_timeout_while(state, remaining, is_idle);
-            (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-            if Instant::now() >= at {
-                long_running_at = None;
-                state.needs_review = true;
-                // A search for copies holds its lock across commits, which take this one.
-                drop(state);
-                files.retractor.suspect_all();
-                state = lock(&signal.state);
-            }
+impl Schedule {
+    /// Reviews the requests if that is due, and returns how long to wait for a commit.
+    fn run(&mut self, run: Run) -> Duration {
+        let now = Instant::now();
+        if now < self.paused_until && run != Run::Last {
+            return self.paused_until - now;
         }
-        state = signal
-            .changed
-            .wait_while(state, is_idle)
-            .unwrap_or_else(PoisonError::into_inner);
-        if !std::mem::take(&mut state.needs_review) {
-            return;
+        if self.long_running_at.take_if(|at| *at <= now).is_some() {
+            self.files.retractor.suspect_all();
+            self.needs_review.store(true, Ordering::SeqCst);
         }
-        let is_last = state.is_closing;
-        drop(state);
+        if !self.needs_review.swap(false, Ordering::SeqCst) {
+            return self.long_running_at.map_or(Duration::MAX, |at| at - now);
+        }
 
-        let (pause, result) = files.review();
-        if let Err(error) = &result {
+        let (pause, result) = self.files.review();
+        if let Err(error) = result {
             tracing::warn!(%error, "cannot erase removed patterns yet");
+            self.needs_review.store(true, Ordering::SeqCst);
         }
-        if is_last {
-            return;
-        }
-
-        state = lock(&signal.state);
-        state.needs_review |= result.is_err();
-        (state, _) = signal
-            .changed
-            .wait_timeout_while(state, pause, |state| !state.is_closing)
-            .unwrap_or_else(PoisonError::into_inner);
+        self.paused_until = Instant::now() + pause;
+        pause
     }
 }

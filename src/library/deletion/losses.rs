@@ -2,8 +2,9 @@
 
 use consilience_crdt::model::SpaceName;
 
+use crate::error::Result;
 use crate::tombstone::{Erased, space_of};
-use crate::writer::{Result, SpaceReplica, Writer, random};
+use crate::writer::{SpaceReplica, Writer, random};
 
 /// Gives up on the lost data of `space`.
 ///

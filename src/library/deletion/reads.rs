@@ -7,8 +7,9 @@
 use consilience_crdt::model::{Pattern, SpaceName};
 
 use super::retractor::Retractor;
+use crate::error::Result;
 use crate::search::SearchHit;
-use crate::writer::{Page, ReadMode, Result};
+use crate::writer::{Page, ReadMode};
 
 /// Keeps only the patterns of a result that pass a test.
 pub type Retain<T> = fn(&mut T, &dyn Fn(&Pattern) -> bool);

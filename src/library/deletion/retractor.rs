@@ -26,13 +26,13 @@ use consilience_crdt::model::{EpisodeId, Pattern, PatternId, Quote, SpaceName};
 
 use self::space_erasure::{Plan, RecordsVersion};
 use super::continuations::StoredSeries;
+use crate::concurrency::lock;
 use crate::erasure::Review;
+use crate::error::{Error, Result};
 use crate::keys::Keyring;
 use crate::platform::environment;
 use crate::tombstone::{Erased, space_of, tombstones_of};
-use crate::writer::{
-    Error, JournalCursor, PastChange, ReadMode, Result, Writer, lock, unless_dropped,
-};
+use crate::writer::{JournalCursor, PastChange, ReadMode, Writer, unless_dropped};
 
 /// How long reads skip the writes after one has failed, for example on a full disk.
 const RETRY_DELAY: Duration = Duration::from_secs(2);

@@ -8,9 +8,11 @@ use std::time::Duration;
 use consilience_crdt::model::{Change, Key, Part, Pattern, PatternId, Snapshot, SpaceName};
 
 use super::retractor::Retractor;
+use crate::concurrency::lock;
+use crate::error::Result;
 use crate::search::{PatternSelection, Search};
 use crate::tombstone::{BY_MEANING, Related, TombstoneIndex, Tombstones, holds_digests, space_of};
-use crate::writer::{Changes, Cursor, Result, Writer, lock, random};
+use crate::writer::{Changes, Cursor, Writer, random};
 
 /// The most removals per write for which survivors are recorded, and the most neighbors that are
 /// looked up for one embedding.

@@ -18,7 +18,7 @@ use consilience_crdt::replica::LossId;
 use serde::{Deserialize, Serialize};
 
 use super::private_file::PrivateFile;
-use crate::storage::lock;
+use crate::concurrency::lock;
 
 const FILE: &str = "heard.json";
 /// Held while this process updates the file, which all links do at once.

@@ -11,8 +11,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::store_dir::replace_file;
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, Result};
 use crate::platform::{Visibility, with_owner};
-use crate::writer::{Error, ErrorKind, Result, lock};
 
 #[derive(Clone)]
 pub struct PrivateFile {

@@ -22,11 +22,11 @@ use consilience_crdt::model::ReplicaId;
 use consilience_crdt::model::codec::digest;
 use serde::{Deserialize, Serialize};
 
+use crate::concurrency::lock as lock_state;
+use crate::error::{Error, ErrorKind, ErrorReason, Result};
 use crate::platform::{self, FileInfo, Lock, LockFile, Visibility, boot_id, environment};
 use crate::storage::{Files, LogDirectory, check_log_directory, has_unknown_records};
-use crate::writer::{
-    Error, ErrorKind, ErrorReason, Identity, Result, lock as lock_state, milliseconds, random,
-};
+use crate::writer::{Identity, milliseconds, random};
 
 /// The disk format of every store that has been written to. `migrations/` describes the formats.
 const FORMAT: u32 = 5;

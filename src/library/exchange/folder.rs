@@ -26,13 +26,14 @@ use super::protocol::{Erasures, Header, Kind, Rows, Shared, is_obsolete_after_ro
 use super::sealed::{Key, Opener, Sealer, Unreadable};
 use crate::directory::Incarnation;
 use crate::erasure::Erasure;
+use crate::error::Result;
 use crate::keys::KeyId;
 use crate::platform::environment::{Limit, lowered};
 use crate::platform::{self, Visibility};
 use crate::process::Incarnations;
 use crate::spaces::SPACES_MAX;
 use crate::transfer::EVENTS_MAX;
-use crate::writer::{Result, milliseconds, random};
+use crate::writer::{milliseconds, random};
 
 const SUFFIX: &str = ".consilience";
 /// Prefix and suffix of files still being written. Most sync tools ignore such names, and readers

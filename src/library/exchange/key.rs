@@ -3,8 +3,8 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use crate::error::{Error, ErrorKind, Result};
 use crate::keys::{FamilyKey, FormerKey, Keyring, Membership, record_exchange};
-use crate::writer::{Error, ErrorKind, Result};
 
 /// Installs the cluster key from `file` in the store directory `store`. Does nothing if the store
 /// has already joined a network. Fails if `file` does not hold a valid key, if the store has

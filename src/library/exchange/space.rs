@@ -9,9 +9,9 @@ use super::baseline::Settled;
 use super::folder::{FileInfo, Folder, Name, Scan, SharedFile};
 use super::outcome::Exchanged;
 use super::protocol::{Erasures, ExchangeIo, Header, Kind, exchange};
+use crate::error::{Error, ErrorKind, Result};
 use crate::store::{self, Space, Store};
 use crate::transfer::selection::LoadMode;
-use crate::writer::{Error, ErrorKind, Result};
 
 /// The maximum size of one batch of events in a file, in bytes.
 const BATCH_BYTES_MAX: u64 = 64 * 1024 * 1024;

@@ -15,9 +15,9 @@ use consilience_crdt::model::{
 
 use super::event_episodes::parse_event_episode;
 use super::run::{BATCH_SIZE, Run};
+use crate::error::{ErrorKind, Result};
 use crate::store::{Observation, Space, timestamped};
 use crate::tombstone::{Admission, EpisodeTimes, Related};
-use crate::writer::{ErrorKind, Result};
 
 /// The most episodes that the record of earlier reports keeps for one pattern. The rest of the
 /// limit is reserved for the markers of restores.

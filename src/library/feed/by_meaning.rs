@@ -25,11 +25,12 @@ use super::remainders::{Assigned, Remainders};
 use super::run::{BATCH_SIZE, Report, Run, State};
 use super::series::Series;
 use crate::beliefs::{BeliefFilter, EpisodeSource, Groups, cited};
+use crate::error::Result;
 use crate::platform::environment;
 use crate::similarity::Neighbor;
 use crate::store::Observation;
 use crate::tombstone::{Admission, EpisodeTimes, Evidence, TombstoneIndex};
-use crate::writer::{Result, milliseconds};
+use crate::writer::milliseconds;
 
 type IgnoredFields = BTreeSet<&'static str>;
 /// An observation with its [`Matches::key`].

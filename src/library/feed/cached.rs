@@ -11,8 +11,9 @@ use super::overlay::overlay;
 use super::run::Report;
 use super::served::{Listing, ServedBeliefs};
 use crate::beliefs::{BeliefSummary, Beliefs};
+use crate::concurrency::lock;
+use crate::error::Result;
 use crate::store::{FeedCounters, Observation};
-use crate::writer::{Result, lock};
 
 /// Connects a consolidation engine to a space: stores its reports, and serves the beliefs of all
 /// nodes in the engine's pattern type `P`. `S` holds the engine's statistics about a run.

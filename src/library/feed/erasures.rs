@@ -8,11 +8,12 @@ use std::time::SystemTime;
 use itertools::Itertools;
 
 use crate::deletion::SpaceErasure;
+use crate::error::Result;
 use crate::platform::environment;
 use crate::process::Call;
 use crate::store::{Observation, Space};
 use crate::tombstone::{Erased, TombstoneIndex};
-use crate::writer::{Result, milliseconds};
+use crate::writer::milliseconds;
 
 /// The episodes of several observations are looked up together, up to these limits.
 const BATCH_EPISODES: usize = 65_536;

@@ -7,9 +7,9 @@ use consilience_crdt::model::{
 
 use super::run::{BATCH_SIZE, Spaces};
 use crate::erasure::parse_dot;
+use crate::error::Result;
 use crate::store::timestamped;
 use crate::tombstone::retracted;
-use crate::writer::Result;
 
 /// The prefix of the episodes in which a feed's record names an event.
 const EVENT_PREFIX: &str = "\0event-";

@@ -15,10 +15,11 @@ use consilience_crdt::model::{
 
 use super::matches::digest_of;
 use crate::beliefs::{BeliefCache, Groups};
+use crate::error::Result;
 use crate::process::Call;
 use crate::store::Space;
 use crate::tombstone::{Erased, TombstoneIndex};
-use crate::writer::{Cursor, Result};
+use crate::writer::Cursor;
 
 /// A replacement cites at most this many episodes again. With fewer founders, an embedding can only
 /// be replaced sooner.

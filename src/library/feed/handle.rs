@@ -8,10 +8,12 @@ use consilience_crdt::model::SpaceName;
 
 use super::erasures::ErasureFilter;
 use super::run::{Report, Run, Spaces, State};
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, Result};
 use crate::process::Call;
 use crate::store::{Observation, Space, warn_about_dropped};
 use crate::tombstone::{BY_MEANING, Threshold};
-use crate::writer::{Error, ErrorKind, Result, lock, unless_dropped};
+use crate::writer::unless_dropped;
 
 /// Accepts the reports of one consolidation engine. Created by [`Space::feed`].
 #[derive(Clone)]

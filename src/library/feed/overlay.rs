@@ -8,8 +8,8 @@ use consilience_crdt::model::{EpisodeId, Pattern, PatternId};
 use crate::beliefs::{
     BeliefSummaries, BeliefSummary, Beliefs, EpisodeSource, Groups, Member, Origin, cited,
 };
+use crate::error::Result;
 use crate::tombstone::Threshold;
-use crate::writer::Result;
 
 /// Returns the stored beliefs in order of id, with the unsaved patterns that cite new episodes.
 /// Each of those joins the belief with the same id or meaning, or else forms a new one.

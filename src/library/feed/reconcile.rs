@@ -14,9 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use consilience_crdt::model::{Change, Pattern, PatternId};
 
 use super::run::Run;
+use crate::error::{ErrorKind, Result};
 use crate::platform::environment;
 use crate::tombstone::{CoveredPattern, Related, Verdict};
-use crate::writer::{ErrorKind, Result, milliseconds, random};
+use crate::writer::{milliseconds, random};
 
 /// Updating a tombstone can change the verdict on other patterns, so a feed reconciles again. The
 /// limit keeps a stream of changes from other nodes from delaying the report.

@@ -8,10 +8,11 @@ use super::erasures::ErasureFilter;
 use super::founders::Founders;
 use super::matches::Matches;
 use crate::deletion::EngineWrites;
+use crate::error::{Error, Result};
 use crate::process::Call;
 use crate::store::{Space, timestamped};
 use crate::tombstone::TombstoneIndex;
-use crate::writer::{Cursor, Error, Reported, Result};
+use crate::writer::{Cursor, Reported};
 
 /// The number of patterns per write batch. Other writers wait for at most one batch.
 pub const BATCH_SIZE: usize = 256;

@@ -14,11 +14,11 @@ use super::handle::Feed;
 use super::overlay::overlay_summaries;
 use super::run::Report;
 use crate::beliefs::{BeliefSummaries, BeliefSummary};
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, ErrorReason, Result};
 use crate::platform::environment;
 use crate::store::{FeedCounters, Observation, Space};
-use crate::writer::{
-    Cursor, Error, ErrorKind, ErrorReason, Result, lock, milliseconds, unless_dropped,
-};
+use crate::writer::{Cursor, milliseconds, unless_dropped};
 
 /// Stores the reports of an engine, and lists the beliefs of all nodes. Listing never fails.
 pub struct ServedBeliefs {

@@ -7,10 +7,10 @@ use itertools::Itertools;
 use super::erasures::ErasureFilter;
 use super::handle::Feed;
 use crate::beliefs::{BeliefFilter, Groups};
+use crate::error::Result;
 use crate::similarity::Neighbor;
 use crate::store::Observation;
 use crate::tombstone::{Admission, Evidence, TombstoneIndex};
-use crate::writer::Result;
 
 /// The state of a space that observations are checked against.
 struct Context<'a> {

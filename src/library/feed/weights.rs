@@ -11,8 +11,8 @@ use consilience_crdt::model::{Change, Observation, Opinion, Part, PatternId, Rep
 
 use super::run::Run;
 use super::series::Series;
+use crate::error::Result;
 use crate::process::Call;
-use crate::writer::Result;
 
 /// This node's opinion on a pattern and its continuations.
 struct Held {

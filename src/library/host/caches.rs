@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex};
 
 use consilience_crdt::model::SpaceName;
 
+use crate::concurrency::lock;
 use crate::feed::ServedBeliefs;
 use crate::platform::environment::{Limit, lowered};
 use crate::store::Space;
-use crate::writer::lock;
 
 /// Holds about 150 tenants with 20 beliefs of 768 dimensions each.
 const BUDGET_BYTES: usize = 64 * 1024 * 1024;

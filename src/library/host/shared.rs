@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 use consilience_crdt::model::SpaceName;
 
 use super::caches::{Budget, Caches};
-use super::worker::Worker;
+use crate::concurrency::{Worker, lock};
+use crate::error::{Error, ErrorKind, Result};
+use crate::platform::environment;
 use crate::store::{ChangedSpaces, Store};
 use crate::tombstone::Threshold;
-use crate::writer::{Error, ErrorKind, Result, lock};
 
 /// The bounds of the pause between two rounds of upkeep.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -59,7 +60,10 @@ impl Shared {
         let all = feeds.clone();
         let gate = accepts_writes.clone();
         let mut journal = ChangedSpaces::default();
-        let catch_up = move || {
+        let catch_up = move |_| {
+            if !environment::allows_upkeep() {
+                return Some(PAUSE_MIN);
+            }
             let start = Instant::now();
             let mut changed = journal.read(&store);
             if let (Some(changed), Some(local)) = (&mut changed, store.local()) {
@@ -72,7 +76,7 @@ impl Shared {
                     lock(&all).due.insert(space);
                 }
             }
-            (PAUSE_FACTOR * start.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX)
+            Some((PAUSE_FACTOR * start.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX))
         };
 
         Ok(Self {
@@ -81,7 +85,9 @@ impl Shared {
             budget: Budget::new(),
             feeds,
             accepts_writes,
-            _upkeep: Worker::start("consilience-upkeep", PAUSE_MIN, catch_up)?,
+            _upkeep: Worker::builder("consilience-upkeep")
+                .after(PAUSE_MIN)
+                .start(catch_up)?,
         })
     }
 

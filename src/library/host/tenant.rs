@@ -13,11 +13,12 @@ use twox_hash::XxHash64;
 use super::caches::Caches;
 use super::shared::Shared;
 use crate::beliefs::{BeliefCache, BeliefSummary};
+use crate::error::{ErrorKind, Result};
 use crate::feed::{Feed, Report, ServedBeliefs, with_suffix};
 use crate::search::Keywords;
 use crate::store::{BeliefHit, Observation, Space};
 use crate::tombstone::Tombstones;
-use crate::writer::{ErrorKind, Result, unless_dropped};
+use crate::writer::unless_dropped;
 
 /// The name of the feed. Engram's earlier adapters used it too, so their stores need no new space.
 const ENGINE: &str = "engram";

@@ -12,8 +12,8 @@ use std::{fs, io};
 
 use super::files::{CLUSTER_KEY, has_peers_or_remotes, is_shared_key};
 use crate::directory::{PrivateFile, is_copy};
+use crate::error::{Error, ErrorKind, ErrorReason, Result};
 use crate::platform::sync_directory;
-use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
 /// An empty file in the directory of a store that is held.
 const HELD: &str = "held";

@@ -14,8 +14,8 @@ use std::path::Path;
 use std::{fs, io};
 
 use crate::directory::replace_file;
+use crate::error::{Error, ErrorKind, Result};
 use crate::platform::{self, Visibility};
-use crate::writer::{Error, ErrorKind, Result};
 
 /// The subdirectory of a store with an empty file for each saved announcement.
 const RIVALS: &str = "rivals";

@@ -29,9 +29,10 @@ use super::files::{CLUSTER_KEY, has_remotes, is_shared_key};
 use super::hold::check_released;
 use super::key_family::{CONCURRENT_KEY, FamilyKey, STALE_KEY};
 use super::shared_key::{SharedKey, invalid, random_bytes};
+use crate::concurrency::lock;
 use crate::directory::{PrivateFile, StoreDir};
+use crate::error::{Error, ErrorKind, ErrorReason, Result};
 use crate::platform::environment;
-use crate::writer::{Error, ErrorKind, ErrorReason, Result, lock};
 
 /// The most bytes that are read for a key of 64 digits, in case the user names a wrong file.
 const KEY_FILE_MAX: u64 = 1024;

@@ -13,7 +13,7 @@ use std::{fmt, io};
 use serde::{Deserialize, Serialize};
 
 use super::key_family::FamilyKey;
-use crate::writer::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Result};
 
 /// The longest name, in bytes.
 const NAME_MAX: usize = 160;

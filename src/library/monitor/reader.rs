@@ -11,10 +11,11 @@ use serde_json::{Value, json};
 
 use super::reading::Reading;
 use super::spaces::{Changes, FeedReading, SpaceChanges, SpaceReading};
+use crate::error::Result;
 use crate::platform::free_space;
 use crate::process::{Call, NetworkCall, PlacementCursor, QuickStatus};
 use crate::store::ChangedSpaces;
-use crate::writer::{Result, unless_dropped};
+use crate::writer::unless_dropped;
 use crate::{
     BeliefSummaries, Cursor, ErrorKind, Overlaps, Space, SpaceName, SpacePlacement, Status, Store,
 };

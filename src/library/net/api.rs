@@ -13,11 +13,11 @@ use super::proto::links::address::port;
 use super::proto::wire::{NAME_MAX, check_zone};
 use super::settings::{Settings, parse_addresses, parse_peer_address, parse_peer_with_port};
 use super::transport::DEFAULT_PORT;
+use crate::error::{Error, ErrorReason, Result};
 use crate::keys::{KeyFileUse, Keyring};
-use crate::process::{Joined, NetworkCall, PreparedNetwork};
+use crate::process::{Joined, NetworkCall};
 use crate::spaces::{NamedBy, ServerLimits, SpaceLists};
 use crate::store::{Cluster, Ticket};
-use crate::writer::{Error, ErrorReason, Result};
 
 /// The network settings of a node. By default, it listens on all interfaces, replicates all spaces,
 /// and does not use mDNS. The [limits of the last server](ServerLimits) narrow these defaults.

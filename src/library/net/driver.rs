@@ -11,9 +11,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use consilience_crdt::model::ReplicaId;
-use consilience_crdt::model::codec::encode_fields;
-use libp2p::Multiaddr;
-use serde::Serialize;
+use libp2p::{Multiaddr, PeerId};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
@@ -27,17 +25,22 @@ use super::proto::{
     State, StoredSpaces, TICK, Ticket,
 };
 use super::repairs::Repairs;
-use super::request::{Query, Reply, Request};
 use super::settings::{Settings, parse_addresses};
 use super::transport::{
     DEFAULT_PORT, Ports, Separation, Transport, available, unsupported_address,
 };
+use crate::error::Result;
 use crate::process::Local;
 use crate::spaces::ServerLimits;
-use crate::writer::{JournalCursor, Own, Result, Writer};
+use crate::writer::{JournalCursor, Own, Writer};
 
 /// How long a clone waits after it has failed to take new ids, for example on a full disk.
 const SEPARATION_RETRY: Duration = Duration::from_secs(10);
+
+/// What another thread wants the driver to do. It must not block.
+pub type Request = Box<dyn FnOnce(&mut Driver) + Send>;
+/// Receives the result of a request. The caller may have stopped waiting for it.
+pub type Reply<T> = SyncSender<Result<T>>;
 
 /// The state that is kept when the driver restarts.
 pub struct Resources {
@@ -57,7 +60,7 @@ pub struct Resources {
 /// `ready` receives the result of the first start.
 pub async fn run(
     resources: &Resources,
-    mut requests: UnboundedReceiver<(Request, Reply)>,
+    mut requests: UnboundedReceiver<Request>,
     ready: &SyncSender<Result<()>>,
 ) {
     let mut log_filter = LogFilter::default();
@@ -126,7 +129,7 @@ fn change_ids(resources: &Resources, restart: Restart) -> Result<()> {
     Ok(())
 }
 
-struct Driver {
+pub struct Driver {
     state: State,
     transport: Transport,
     jobs: Jobs,
@@ -136,7 +139,7 @@ struct Driver {
     /// The state machine knows the changes to the store's spaces up to here.
     cursor: JournalCursor,
     /// The callers of unanswered commands.
-    replies: BTreeMap<CallId, Reply>,
+    replies: BTreeMap<CallId, Reply<Response>>,
     next_call: u64,
     /// The id of this node's replica name, while a clone has it.
     yielded_name: Option<ReplicaId>,
@@ -244,7 +247,7 @@ impl Driver {
     /// Runs until `requests` closes or this node must take new ids, and then disconnects.
     async fn run(
         mut self,
-        requests: &mut UnboundedReceiver<(Request, Reply)>,
+        requests: &mut UnboundedReceiver<Request>,
         log_filter: &mut LogFilter,
     ) -> Option<Restart> {
         self.update_spaces();
@@ -254,7 +257,7 @@ impl Driver {
         while self.restart.is_none() {
             tokio::select! {
                 request = requests.recv() => match request {
-                    Some((request, reply)) => self.on_request(request, reply),
+                    Some(request) => self.on_request(request),
                     None => break,
                 },
                 inputs = self.transport.next_inputs(&self.state) => {
@@ -322,7 +325,7 @@ impl Driver {
     }
 
     /// Records that the store is a member of its cluster.
-    fn end_privacy(&mut self) {
+    pub fn end_privacy(&mut self) {
         if mem::take(&mut self.is_private) {
             self.files.clear_mark();
         }
@@ -356,90 +359,74 @@ impl Driver {
             Output::Reply(call, result) => {
                 self.publish_first_sync();
                 if let Some(reply) = self.replies.remove(&call) {
-                    let _ = reply.send(result.map(|response| encode_response(&response)));
+                    let _ = reply.send(result);
                 }
                 None
             }
         }
     }
 
-    fn on_request(&mut self, request: Request, reply: Reply) {
+    fn on_request(&mut self, request: Request) {
         self.update_spaces();
         self.update_traffic();
         self.publish_first_sync();
-        match request {
-            Request::Query(query) => {
-                let _ = reply.send(self.answer(query));
-            }
-            Request::EndPrivacy => {
-                self.end_privacy();
-                let _ = reply.send(encoded(&()));
-            }
-            Request::Command(command) => self.execute(command, reply),
-            Request::RotateKey => match self.files.keyring.successor_of(self.state.cluster_key().0)
-            {
-                Ok(key) => self.execute(Command::RotateKey(ClusterKey(key)), reply),
-                Err(error) => drop(reply.send(Err(error))),
-            },
-            Request::ReloadKey => match self.files.keyring.start().map(|key| ClusterKey(key.bytes))
-            {
-                Ok(key) if key != *self.state.cluster_key() => {
-                    self.execute(Command::RotateKey(key), reply);
-                }
-                unchanged => drop(reply.send(unchanged.and_then(|_| encoded(&())))),
-            },
-            Request::Dial(peer, addresses) => {
-                let ticket = Ticket {
-                    key: self.state.cluster_key().clone(),
-                    peer,
-                    addresses,
-                };
-                self.execute(Command::Join(ticket), reply);
-            }
-            Request::Separate(cloned_at) => {
-                let own = cloned_at.map(Own::Since);
-                let separation = Separation::unilateral(self.writer.id(), own);
-                self.restart = Some(Restart::Separate(separation.into()));
-                let _ = reply.send(encoded(&()));
-            }
+        request(self);
+    }
+
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// Returns the addresses on which the node listens.
+    pub fn addresses(&self) -> Vec<String> {
+        self.transport.addresses()
+    }
+
+    /// Switches to a successor of the current key, which is an ordinary one.
+    pub fn rotate_key(&mut self, reply: Reply<Response>) {
+        match self.files.keyring.successor_of(self.state.cluster_key().0) {
+            Ok(key) => self.execute(Command::RotateKey(ClusterKey(key)), reply),
+            Err(error) => drop(reply.send(Err(error))),
         }
     }
 
-    fn execute(&mut self, command: Command, reply: Reply) {
+    /// Switches to the key in the store's key file, if that has changed.
+    pub fn reload_key(&mut self, reply: Reply<Response>) {
+        match self.files.keyring.start().map(|key| ClusterKey(key.bytes)) {
+            Ok(key) if key != *self.state.cluster_key() => {
+                self.execute(Command::RotateKey(key), reply);
+            }
+            unchanged => drop(reply.send(unchanged.map(|_| Response::Done))),
+        }
+    }
+
+    /// Connects to a node of this cluster, with the current key.
+    pub fn dial(&mut self, peer: PeerId, addresses: Vec<Multiaddr>, reply: Reply<Response>) {
+        let ticket = Ticket {
+            key: self.state.cluster_key().clone(),
+            peer,
+            addresses,
+        };
+        self.execute(Command::Join(ticket), reply);
+    }
+
+    /// Restarts the network with new ids, as a clone that was made at this time, in milliseconds
+    /// since the Unix epoch.
+    pub fn separate(&mut self, cloned_at: Option<u64>) {
+        let separation = Separation::unilateral(self.writer.id(), cloned_at.map(Own::Since));
+        self.restart = Some(Restart::Separate(separation.into()));
+    }
+
+    /// Passes a command to the state machine, which may answer much later.
+    pub fn execute(&mut self, command: Command, reply: Reply<Response>) {
         let call = CallId(self.next_call);
         self.next_call += 1;
         self.replies.insert(call, reply);
         self.handle_all([Input::Command(call, command)]);
     }
 
-    fn answer(&self, query: Query) -> Result<Vec<u8>> {
-        let state = &self.state;
-        match query {
-            Query::PeerId => encoded(&state.id().to_string()),
-            Query::MemberList => encoded(&state.cluster_key().member_list()),
-            Query::ReplicaNames => encoded(&state.replica_names()),
-            Query::SpaceFilter => encoded(&state.space_filter()),
-            Query::Placement => encoded(&state.placement(now())),
-            Query::PlacementChanges(cursor) => encoded(&state.placement_changes(cursor, now())),
-            Query::Addresses => encoded(&self.transport.addresses()),
-            Query::Invite(addresses) => encoded(&self.ticket(addresses)?),
-            Query::Peers => encoded(&state.peers(now())),
-            Query::ConfiguredPeers => encoded(&state.configured_peers(now())),
-            Query::IsAnswering(name) => encoded(&state.is_answering(&name, now())),
-            Query::ReplacedPeers => encoded(&state.replaced_peers()),
-            Query::StrandedSpaces => encoded(&state.stranded_spaces()),
-            Query::KeepsLocal(space) => encoded(&state.keeps_local(&space, now())),
-            Query::FindPeer(text) => encoded(&state.find_peer(&text)?),
-            Query::Admission => encoded(&state.rules().admission),
-            Query::Decisions => {
-                let decisions = state.rules().decisions.iter();
-                let decisions = decisions.map(|(id, decision)| (id.to_string(), *decision));
-                encoded(&decisions.collect::<Vec<_>>())
-            }
-        }
-    }
-
-    fn ticket(&self, chosen: Vec<Multiaddr>) -> Result<String> {
+    /// Creates a ticket with these addresses, or with the announced ones if there are none.
+    pub fn ticket(&self, chosen: Vec<Multiaddr>) -> Result<String> {
         if let Some(address) = chosen.iter().find(|address| !is_dialable(address)) {
             return Err(unsupported_address(address));
         }
@@ -484,25 +471,9 @@ fn changed_spaces(writer: &Writer, cursor: &mut JournalCursor) -> StoredSpaces {
     changed.into_iter().map(with_state).collect()
 }
 
-fn now() -> Now {
+pub fn now() -> Now {
     Now {
         instant: Instant::now(),
         wall: SystemTime::now(),
-    }
-}
-
-/// Encodes the response to a network call.
-#[allow(clippy::unnecessary_wraps, reason = "every caller returns a result")]
-fn encoded(response: &impl Serialize) -> Result<Vec<u8>> {
-    Ok(encode_fields(response))
-}
-
-fn encode_response(response: &Response) -> Vec<u8> {
-    match response {
-        Response::Done => encode_fields(&()),
-        Response::Forgot(was_known) => encode_fields(was_known),
-        Response::Joined(joined) => encode_fields(joined),
-        Response::Synced(synced) => encode_fields(synced),
-        Response::Erased(nodes) => encode_fields(nodes),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use crate::writer::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind};
 
 pub fn cannot_start(cause: impl Display) -> Error {
     let message = format!("the network cannot start: {cause}");

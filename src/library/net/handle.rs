@@ -9,24 +9,23 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use consilience_crdt::model::SpaceName;
-use consilience_crdt::model::codec::encode;
 use libp2p::PeerId;
 use tokio::runtime;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use super::driver::{self, Resources};
+use super::driver::{self, Driver, Reply, Request, Resources, now};
 use super::error::{cannot_start, invalid};
 use super::persist::Files;
-use super::proto::{ClusterKey, Command, SharedTicket, Ticket};
-use super::request::{Query, Reply, Request};
+use super::proto::{ClusterKey, Command, Response, SharedTicket, State, Ticket};
 use super::resolver;
 use super::settings::{Settings, parse_address, parse_addresses};
+use crate::concurrency::lock;
 use crate::erasure;
+use crate::error::{Error, ErrorKind, Result};
 use crate::keys::check_released;
-use crate::process::{Decision, Local, Network, NetworkCall, decode};
+use crate::process::{Decision, Local, Network, NetworkCall, NetworkReply};
 use crate::spaces::SavedSpaces;
-use crate::writer::{Error, ErrorKind, Result, Writer, lock};
+use crate::writer::Writer;
 
 /// The driver answers most requests at once, unless the machine is overloaded.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,7 +49,7 @@ pub struct Handle {
 #[derive(Default)]
 struct DriverThread {
     /// `None` once the network is stopping. Unbounded, but callers wait for their responses.
-    requests: Option<UnboundedSender<(Request, Reply)>>,
+    requests: Option<UnboundedSender<Request>>,
     thread: Option<JoinHandle<()>>,
     is_offline: bool,
     is_held: bool,
@@ -171,7 +170,7 @@ impl Handle {
 
     /// Executes a call. For a store that is in no cluster, an invitation or a join opens the port
     /// unless it fails.
-    fn execute(&self, call: NetworkCall) -> Result<Vec<u8>> {
+    fn execute(&self, call: NetworkCall) -> Result<NetworkReply> {
         if call.needs_release() {
             self.check_released()?;
         }
@@ -190,121 +189,165 @@ impl Handle {
         result
     }
 
-    fn dispatch(&self, call: NetworkCall) -> Result<Vec<u8>> {
-        let query = |query| self.request(Request::Query(query), CALL_TIMEOUT);
-        let command = |command| self.request(Request::Command(command), CALL_TIMEOUT);
-        let keyring = &self.files.keyring;
+    fn dispatch(&self, call: NetworkCall) -> Result<NetworkReply> {
+        use {NetworkCall as C, NetworkReply as R};
 
-        match call {
-            NetworkCall::PeerId => query(Query::PeerId),
-            NetworkCall::Replicas => query(Query::ReplicaNames),
-            NetworkCall::SpaceFilter => query(Query::SpaceFilter),
-            NetworkCall::Placement => query(Query::Placement),
-            NetworkCall::PlacementChanges(cursor) => query(Query::PlacementChanges(cursor)),
-            NetworkCall::Addresses => query(Query::Addresses),
-            NetworkCall::Invite(addresses) => {
-                let ticket = query(Query::Invite(parse_addresses(&addresses)?))?;
-                self.request(Request::EndPrivacy, CALL_TIMEOUT)?;
-                keyring.record_invitation().map(|()| ticket)
+        let command = |command| self.command(command, CALL_TIMEOUT).map(drop);
+        let slow_command = |command, timeout| self.command(command, timeout).map(drop);
+        Ok(match call {
+            C::PeerId => R::PeerId(self.query(|state| state.id().to_string())?),
+            C::Replicas => R::Replicas(self.query(State::replica_names)?),
+            C::SpaceFilter => R::SpaceFilter(self.query(State::space_filter)?),
+            C::Placement => R::Placement(self.query(|state| state.placement(now()))?),
+            C::PlacementChanges(cursor) => {
+                R::PlacementChanges(self.query(move |it| it.placement_changes(cursor, now()))?)
             }
-            NetworkCall::SettingsProblem => unreachable!("the store answers this call itself"),
-            NetworkCall::Peers => query(Query::Peers),
-            NetworkCall::ConfiguredPeers => query(Query::ConfiguredPeers),
-            NetworkCall::ReplacedPeers => query(Query::ReplacedPeers),
-            NetworkCall::AwaitsFirstSync => {
-                Ok(encode(&self.awaits_first_sync.load(Ordering::Acquire)))
+            C::Addresses => R::Addresses(self.run(|driver| driver.addresses())?),
+            C::SettingsProblem => unreachable!("the store answers this call itself"),
+            C::Peers => R::Peers(self.query(|state| state.peers(now()))?),
+            C::ConfiguredPeers => R::ConfiguredPeers(self.query(|it| it.configured_peers(now()))?),
+            C::ReplacedPeers => R::ReplacedPeers(self.query(State::replaced_peers)?),
+            C::AwaitsFirstSync => {
+                R::AwaitsFirstSync(self.awaits_first_sync.load(Ordering::Acquire))
             }
-            NetworkCall::StrandedSpaces => query(Query::StrandedSpaces),
-            NetworkCall::KeepsLocal(space) => query(Query::KeepsLocal(space)),
-            NetworkCall::Decisions => query(Query::Decisions),
-            NetworkCall::Admission => query(Query::Admission),
-            NetworkCall::FindPeer(text) => match parse_peer(&text) {
-                Ok(id) => Ok(encode(&id.to_string())),
-                Err(_) => query(Query::FindPeer(text)),
-            },
+            C::StrandedSpaces => R::StrandedSpaces(self.query(State::stranded_spaces)?),
+            C::KeepsLocal(space) => {
+                R::KeepsLocal(self.query(move |state| state.keeps_local(&space, now()))?)
+            }
+            C::Decisions => R::Decisions(self.query(decisions)?),
+            C::Admission => R::Admission(self.query(|state| state.rules().admission)?),
+            C::FindPeer(text) => R::FindPeer(match parse_peer(&text) {
+                Ok(id) => id.to_string(),
+                Err(_) => self.query(move |state| state.find_peer(&text))??,
+            }),
 
-            NetworkCall::MergeSharedKey(_) => self.request(Request::ReloadKey, CALL_TIMEOUT),
-            NetworkCall::Leave if keyring.shared_key()?.is_some() => Err(invalid(
-                "a shared store cannot leave its cluster: delete the store instead",
-            )),
-            NetworkCall::Leave => {
-                let key = ClusterKey(keyring.key_for_leaving()?.bytes);
-                let response = command(Command::Leave(key))?;
-                self.set_offline(true).map(|_| response)
+            C::Invite(addresses) => R::Invite(self.invite(&addresses)?),
+            C::Join(ticket, replace) => self.join(&ticket, replace)?,
+            C::JoinOffline(ticket, replace) => R::JoinOffline(self.join_offline(&ticket, replace)?),
+            C::Leave => R::Leave(self.leave()?),
+            C::Release => R::Release(self.end_hold()?),
+            C::AcceptKey(key) => R::AcceptKey(self.accept_key(&ClusterKey(key))?),
+            C::RotateKey => R::RotateKey(self.request(CALL_TIMEOUT, Driver::rotate_key).map(drop)?),
+            C::MergeSharedKey(_) => {
+                R::MergeSharedKey(self.request(CALL_TIMEOUT, Driver::reload_key).map(drop)?)
             }
-            NetworkCall::Release => self.end_hold().map(|()| encode(&())),
-            NetworkCall::AcceptKey(key) => Ok(encode(&self.accept_key(&ClusterKey(key))?)),
-            NetworkCall::RotateKey => self.request(Request::RotateKey, CALL_TIMEOUT),
-            NetworkCall::Forget(id) => command(Command::Forget(parse_peer(&id)?)),
-            NetworkCall::Decide(id, decision) => {
-                let reply = command(Command::Decide(parse_peer(&id)?, decision))?;
-                if decision == Decision::Revoked {
-                    self.check_member_list()?;
-                }
-                Ok(reply)
-            }
-            NetworkCall::SetAdmission(admission) => command(Command::SetAdmission(admission)),
-            NetworkCall::SetZone(zone) => command(Command::SetZone(zone)),
-            NetworkCall::Erased(id) => command(Command::ErasureStatus(id)),
-            NetworkCall::Isolate(ids) => {
+            C::Separate(time) => R::Separate(self.run(move |driver| driver.separate(time))?),
+            C::Share => R::Share(self.share_erasures()?),
+            C::Decide(id, decision) => R::Decide(self.decide(&id, decision)?),
+            C::SetAdmission(it) => R::SetAdmission(command(Command::SetAdmission(it))?),
+            C::SetZone(zone) => R::SetZone(command(Command::SetZone(zone))?),
+            C::Isolate(ids) => {
                 let ids = ids.iter().map(|id| parse_peer(id));
-                command(Command::Isolate(ids.collect::<Result<_>>()?))
+                R::Isolate(command(Command::Isolate(ids.collect::<Result<_>>()?))?)
             }
-
-            // `Cluster::join` has checked the ticket, and merged its key.
-            NetworkCall::Join(ticket, _) if keyring.shared_key()?.is_some() => {
-                let SharedTicket {
-                    peer, addresses, ..
-                } = ticket.parse()?;
-                self.request(Request::Dial(peer, addresses), CONNECT_TIMEOUT)
+            C::Forget(id) => reply(self.command(Command::Forget(parse_peer(&id)?), CALL_TIMEOUT)?),
+            C::Erased(id) => reply(self.command(Command::ErasureStatus(id), CALL_TIMEOUT)?),
+            C::Sync(address, timeout) => {
+                let sync = Command::SyncWith(parse_address(&address)?, timeout);
+                reply(self.command(sync, timeout.saturating_add(CONNECT_TIMEOUT))?)
             }
-            NetworkCall::Join(ticket, replace) => {
-                let ticket: Ticket = ticket.parse()?;
-                keyring.check_join(&ticket.key.family_key())?;
-                let join = if replace {
-                    Command::LeaveAndJoin(ticket)
-                } else {
-                    Command::Join(ticket)
-                };
-                self.request(Request::Command(join), CONNECT_TIMEOUT)
+            C::WaitInSync(timeout) => {
+                let limit = timeout.saturating_add(CALL_TIMEOUT);
+                R::WaitInSync(slow_command(Command::WaitInSync(timeout), limit)?)
             }
-            NetworkCall::JoinOffline(ticket, replace) => {
-                let Ticket { key, .. } = ticket.parse()?;
-                keyring.check_join(&key.family_key())?;
-                command(Command::JoinOffline { key, replace })?;
-                self.request(Request::EndPrivacy, CALL_TIMEOUT)
+            C::AddSpace(it) => R::AddSpace(slow_command(Command::AddSpace(it), STORE_TIMEOUT)?),
+            C::SetLists(lists) => R::SetLists(command(Command::SetLists(lists))?),
+            C::PauseSpace(space) => R::PauseSpace(command(Command::PauseSpace(space))?),
+            C::DropSpace(space, timeout) => {
+                let limit = timeout.saturating_add(STORE_TIMEOUT);
+                R::DropSpace(slow_command(Command::DropSpace(space, timeout), limit)?)
             }
-            NetworkCall::Sync(address, timeout) => {
-                let sync = Request::Command(Command::SyncWith(parse_address(&address)?, timeout));
-                self.request(sync, timeout.saturating_add(CONNECT_TIMEOUT))
-            }
-            NetworkCall::WaitInSync(timeout) => {
-                let wait = Request::Command(Command::WaitInSync(timeout));
-                self.request(wait, timeout.saturating_add(CALL_TIMEOUT))
-            }
-            NetworkCall::AddSpace(space) => {
-                self.request(Request::Command(Command::AddSpace(space)), STORE_TIMEOUT)
-            }
-            NetworkCall::SetLists(lists) => command(Command::SetLists(lists)),
-            NetworkCall::PauseSpace(space) => command(Command::PauseSpace(space)),
-            NetworkCall::DropSpace(space, timeout) => {
-                let drop = Request::Command(Command::DropSpace(space, timeout));
-                self.request(drop, timeout.saturating_add(STORE_TIMEOUT))
-            }
-
-            NetworkCall::Separate(time) => self.request(Request::Separate(time), CALL_TIMEOUT),
-            NetworkCall::Share => self.share_erasures().map(|()| encode(&())),
-        }
+        })
     }
 
-    /// Sends a request to the driver, and waits for the encoded response.
-    fn request(&self, request: Request, timeout: Duration) -> Result<Vec<u8>> {
+    fn invite(&self, addresses: &[String]) -> Result<String> {
+        let addresses = parse_addresses(addresses)?;
+        let ticket = self.run(|driver| driver.ticket(addresses))??;
+        self.run(Driver::end_privacy)?;
+        self.files.keyring.record_invitation().map(|()| ticket)
+    }
+
+    fn join(&self, ticket: &str, replace: bool) -> Result<NetworkReply> {
+        // `Cluster::join` has checked the ticket of a shared store, and merged its key.
+        if self.files.keyring.shared_key()?.is_some() {
+            let SharedTicket {
+                peer, addresses, ..
+            } = ticket.parse()?;
+            let dial = move |driver: &mut Driver, reply| driver.dial(peer, addresses, reply);
+            return self.request(CONNECT_TIMEOUT, dial).map(reply);
+        }
+
+        let ticket: Ticket = ticket.parse()?;
+        self.files.keyring.check_join(&ticket.key.family_key())?;
+        let join = if replace {
+            Command::LeaveAndJoin(ticket)
+        } else {
+            Command::Join(ticket)
+        };
+        self.command(join, CONNECT_TIMEOUT).map(reply)
+    }
+
+    fn join_offline(&self, ticket: &str, replace: bool) -> Result<()> {
+        let Ticket { key, .. } = ticket.parse()?;
+        self.files.keyring.check_join(&key.family_key())?;
+        self.command(Command::JoinOffline { key, replace }, CALL_TIMEOUT)?;
+        self.run(Driver::end_privacy)
+    }
+
+    fn leave(&self) -> Result<()> {
+        let keyring = &self.files.keyring;
+        if keyring.shared_key()?.is_some() {
+            let message = "a shared store cannot leave its cluster: delete the store instead";
+            return Err(invalid(message));
+        }
+        let key = ClusterKey(keyring.key_for_leaving()?.bytes);
+        self.command(Command::Leave(key), CALL_TIMEOUT)?;
+        self.set_offline(true).map(drop)
+    }
+
+    fn decide(&self, peer: &str, decision: Decision) -> Result<()> {
+        self.command(Command::Decide(parse_peer(peer)?, decision), CALL_TIMEOUT)?;
+        if decision == Decision::Revoked {
+            self.check_member_list()?;
+        }
+        Ok(())
+    }
+
+    /// Reads the state machine, on the network thread.
+    fn query<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&State) -> T + Send + 'static,
+    ) -> Result<T> {
+        self.run(|driver| read(driver.state()))
+    }
+
+    /// Runs a function that returns at once, on the network thread.
+    fn run<T: Send + 'static>(
+        &self,
+        run: impl FnOnce(&mut Driver) -> T + Send + 'static,
+    ) -> Result<T> {
+        self.request(CALL_TIMEOUT, |driver, reply| {
+            drop(reply.send(Ok(run(driver))))
+        })
+    }
+
+    /// Waits until the state machine has answered a command.
+    fn command(&self, command: Command, timeout: Duration) -> Result<Response> {
+        self.request(timeout, |driver, reply| driver.execute(command, reply))
+    }
+
+    /// Runs `start` on the network thread, and waits for the reply.
+    fn request<T: Send + 'static>(
+        &self,
+        timeout: Duration,
+        start: impl FnOnce(&mut Driver, Reply<T>) + Send + 'static,
+    ) -> Result<T> {
         let (reply, response) = mpsc::sync_channel(1);
         lock(&self.driver)
             .requests
             .as_ref()
             .ok_or_else(stopped)?
-            .send((request, reply))
+            .send(Box::new(|driver| start(driver, reply)))
             .map_err(|_| stopped())?;
 
         match response.recv_timeout(timeout) {
@@ -319,8 +362,8 @@ impl Handle {
 
     /// Fails if healthy nodes may refuse the changes to this node's member list.
     fn check_member_list(&self) -> Result<()> {
-        let list = self.request(Request::Query(Query::MemberList), CALL_TIMEOUT)?;
-        if self.writer.has_damaged_log(&decode(&list)?) {
+        let list = self.query(|state| state.cluster_key().member_list())?;
+        if self.writer.has_damaged_log(&list) {
             let message = "the peer is revoked only on this node, whose log is damaged: repeat this \
                            on a healthy node, and run `consilience repair` here";
             return Err(Error::new(ErrorKind::Damaged, message));
@@ -331,9 +374,8 @@ impl Handle {
     /// Copies the local erasure requests to the member list. Runs on the calling thread, because it
     /// blocks on the writer.
     fn share_erasures(&self) -> Result<()> {
-        let query = |query| self.request(Request::Query(query), CALL_TIMEOUT);
-        let list: SpaceName = decode(&query(Query::MemberList)?)?;
-        let own_id: String = decode(&query(Query::PeerId)?)?;
+        let list = self.query(|state| state.cluster_key().member_list())?;
+        let own_id = self.query(|state| state.id().to_string())?;
         erasure::share(&mut &self.writer, &list, &own_id)
     }
 }
@@ -347,7 +389,7 @@ impl Network for Handle {
     fn listen(&self, is_temporary: bool) -> Result<()> {
         self.set_offline(false)?;
         if !is_temporary {
-            self.request(Request::EndPrivacy, CALL_TIMEOUT)?;
+            self.run(Driver::end_privacy)?;
         }
         Ok(())
     }
@@ -356,7 +398,7 @@ impl Network for Handle {
         self.files.read_spaces()
     }
 
-    fn call(&self, call: NetworkCall) -> Result<Vec<u8>> {
+    fn call(&self, call: NetworkCall) -> Result<NetworkReply> {
         match self.execute(call.clone()) {
             // A driver that restarts, for example to take new ids, drops all open requests.
             Err(error) if error.is_store_closed() => self.execute(call),
@@ -377,6 +419,22 @@ impl Drop for DriverThread {
             let _ = thread.join();
         }
     }
+}
+
+/// Converts the response to a command that has a result.
+fn reply(response: Response) -> NetworkReply {
+    match response {
+        Response::Forgot(was_known) => NetworkReply::Forget(was_known),
+        Response::Joined(joined) => NetworkReply::Join(joined),
+        Response::Synced(synced) => NetworkReply::Sync(synced),
+        Response::Erased(nodes) => NetworkReply::Erased(nodes),
+        Response::Done => unreachable!("the command has a result"),
+    }
+}
+
+fn decisions(state: &State) -> Vec<(String, Decision)> {
+    let decisions = state.rules().decisions.iter();
+    decisions.map(|(id, it)| (id.to_string(), *it)).collect()
 }
 
 /// Parses a peer id, or an address that ends in one.

@@ -11,8 +11,10 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::member_list::{self, Reader};
 use super::proto::{Job, JobResult};
+use crate::concurrency::lock;
 use crate::erasure;
-use crate::writer::{Result, SpaceReplica, Writer, lock};
+use crate::error::Result;
+use crate::writer::{SpaceReplica, Writer};
 
 pub struct Jobs {
     writer: Writer,

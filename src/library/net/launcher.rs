@@ -1,16 +1,16 @@
 //! Starts the network of a store: at once, on demand, or when its key file becomes usable.
 
 use std::sync::{Arc, Mutex, Weak};
-use std::thread;
 use std::time::Duration;
 
 use super::error::cannot_start;
 use super::handle::Handle;
 use super::persist::Files;
 use super::settings::Settings;
-use crate::process::{Local, PreparedNetwork};
+use crate::concurrency::{Worker, lock};
+use crate::error::{Error, ErrorKind, ErrorReason, Result};
+use crate::process::{Local, NetworkCall, NetworkReply, PreparedNetwork, no_network};
 use crate::spaces::SavedSpaces;
-use crate::writer::{Error, ErrorReason, Result, lock};
 
 /// How often a node without a key looks at its key file, which costs a few small reads.
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -22,6 +22,7 @@ pub struct Launcher {
     settings: Settings,
     /// Why the last start has failed, if it is being retried in the background.
     failure: Mutex<Option<Error>>,
+    retries: Mutex<Option<Worker>>,
 }
 
 impl Launcher {
@@ -31,6 +32,7 @@ impl Launcher {
             files,
             settings,
             failure: Mutex::default(),
+            retries: Mutex::default(),
         })
     }
 
@@ -50,18 +52,12 @@ impl Launcher {
             }
         }
 
-        // The thread ends when the store drops the launcher.
         let launcher = Arc::downgrade(self);
-        let retry = move || {
-            while launcher
-                .upgrade()
-                .is_some_and(|launcher| !launcher.try_start())
-            {
-                thread::sleep(KEY_POLL_INTERVAL);
-            }
-        };
-        let thread = thread::Builder::new().name("consilience-key".into());
-        thread.spawn(retry).map(drop).map_err(cannot_start)
+        let retry = move |_| (!launcher.upgrade()?.try_start()).then_some(KEY_POLL_INTERVAL);
+        // A store that closes does not wait for an attempt, which fails.
+        let builder = Worker::builder("consilience-key").waiting_at_most(Duration::ZERO);
+        *lock(&self.retries) = Some(builder.start(retry).map_err(cannot_start)?);
+        Ok(())
     }
 
     /// Returns whether the network is running.
@@ -75,10 +71,9 @@ impl Launcher {
         *lock(&self.failure) = self.start(&local).err();
         local.network().is_some()
     }
-}
 
-impl PreparedNetwork for Launcher {
-    fn start(&self, local: &Local) -> Result<()> {
+    /// Starts the network unless it is already running.
+    pub fn start(&self, local: &Local) -> Result<()> {
         local.connect(|| {
             Ok(Arc::new(Handle::start(
                 self.store.clone(),
@@ -89,6 +84,17 @@ impl PreparedNetwork for Launcher {
         })
     }
 
+    /// Fails if the settings cannot take effect without the operator's help.
+    fn check(&self, local: &Local) -> Result<()> {
+        if local.network().is_some() {
+            return self.files.keyring.check_key_file(true);
+        }
+        self.files.keyring.check_key_file(false)?;
+        lock(&self.failure).clone().map_or(Ok(()), Err)
+    }
+}
+
+impl PreparedNetwork for Launcher {
     fn saved_spaces(&self) -> Result<SavedSpaces> {
         self.files.read_spaces()
     }
@@ -97,15 +103,33 @@ impl PreparedNetwork for Launcher {
         !self.settings.peers.is_empty() && !self.settings.is_offline
     }
 
-    fn awaits_first_sync(&self) -> Result<bool> {
-        Ok(self.has_peers() && self.files.saved()?.has_never_synced())
-    }
-
-    fn check(&self, local: &Local) -> Result<()> {
-        if local.network().is_some() {
-            return self.files.keyring.check_key_file(true);
+    fn call(&self, local: &Local, call: NetworkCall) -> Result<NetworkReply> {
+        let problem = || Some(self.check(local).err()?.to_string());
+        match &call {
+            NetworkCall::SettingsProblem => return Ok(NetworkReply::SettingsProblem(problem())),
+            // Reads of beliefs ask this, so it must wait for no lock.
+            NetworkCall::AwaitsFirstSync if !local.has_started_network() => {
+                let is_awaited = self.has_peers() && self.files.saved()?.has_never_synced();
+                return Ok(NetworkReply::AwaitsFirstSync(is_awaited));
+            }
+            _ if local.network().is_some() => {}
+            // The settings stay in place, so that a retry after a failure uses them too.
+            _ if call.enters_cluster() => self.start(local)?,
+            NetworkCall::KeepsLocal(space) => {
+                let is_local = self.has_peers() && !self.saved_spaces()?.includes(space);
+                return Ok(NetworkReply::KeepsLocal(is_local));
+            }
+            NetworkCall::SpaceFilter => {
+                let list = self.saved_spaces()?.list().map(Vec::from);
+                return Ok(NetworkReply::SpaceFilter(list));
+            }
+            _ => {}
         }
-        self.files.keyring.check_key_file(false)?;
-        lock(&self.failure).clone().map_or(Ok(()), Err)
+
+        let not_connected = || match problem() {
+            Some(problem) => Error::new(ErrorKind::NotConnected, problem),
+            None => no_network(),
+        };
+        local.network().ok_or_else(not_connected)?.call(call)
     }
 }

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use super::proto::Saved;
 use crate::directory::PrivateFile;
+use crate::error::{Error, Result};
 use crate::keys::{KeyFileUse, Keyring, Membership, NETWORK_KEY, PEERS, record_exchange};
 use crate::process::Admission;
 use crate::spaces::{SPACES_FILE, SavedSpaces, SpaceLists};
 use crate::store::{ListsFile, Policy, WithPolicy};
-use crate::writer::{Error, Result};
 
 /// The content of [`PEERS`], apart from the policy.
 #[derive(Default, Serialize, Deserialize)]
@@ -315,9 +315,9 @@ mod tests {
     use libp2p::PeerId;
 
     use super::*;
+    use crate::error::ErrorKind;
     use crate::net::proto::{ClusterKey, SavedPeer};
     use crate::process::{Admission, Decision};
-    use crate::writer::ErrorKind;
 
     const CLUSTER_KEY: &str = "cluster.key";
 

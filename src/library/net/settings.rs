@@ -7,10 +7,10 @@ use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 
 use super::error::invalid;
+use super::peer_name::Host;
 use super::proto::links::address::{is_dialable, tcp};
-use super::resolver::Host;
+use crate::error::Result;
 use crate::spaces::{ServerLimits, SpaceLists};
-use crate::writer::Result;
 
 /// See the fields of [`Config`](crate::Config).
 #[derive(Clone, Default)]

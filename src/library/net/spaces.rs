@@ -6,11 +6,11 @@ use std::path::Path;
 use consilience_crdt::model::SpaceName;
 
 use super::persist::Files;
+use crate::error::{ErrorKind, Result};
 use crate::keys::Keyring;
 use crate::process::NetworkCall;
 use crate::spaces::{SavedSpaces, ServerLimits, SpaceLists};
 use crate::store::{Cluster, SpacePolicy};
-use crate::writer::{ErrorKind, Result};
 
 impl Cluster<'_> {
     /// Saves the spaces that the store replicates, in place of any list that was named before. They

@@ -7,9 +7,9 @@ use libp2p::PeerId;
 
 use super::error::invalid;
 use super::proto::{self, ClusterKey, Invitation, TicketKind};
+use crate::error::{Error, Result};
 use crate::keys::{Keyring, SharedKey};
 use crate::store::Ticket;
-use crate::writer::{Error, Result};
 
 /// The issuer of a ticket that no node has made: an empty multihash.
 const NO_ISSUER: &[u8] = &[0, 0];

@@ -60,7 +60,8 @@ use super::error::{cannot_start, root_cause};
 use super::proto::links::address::port;
 use super::proto::{Action, Attempt, ClusterKey, Input, Keys, State};
 use super::settings::Settings;
-use crate::writer::{Result, Writer};
+use crate::error::Result;
+use crate::writer::Writer;
 
 /// The most reports that stream tasks can queue. The largest is a list of spaces, of 4 MiB.
 const REPORTS_MAX: usize = 64;

@@ -26,10 +26,12 @@ use super::local::{Local, Opener};
 use super::lock_holder;
 use super::remote::Remote;
 use super::removal::Removal;
+use crate::concurrency::lock;
 use crate::directory::no_store;
+use crate::error::{Error, ErrorKind, Result};
 use crate::platform::Stream;
 use crate::storage::SledIndex;
-use crate::writer::{Erasure, Error, ErrorKind, ReadMode, Result, lock};
+use crate::writer::{Erasure, ReadMode};
 
 /// How often the process that has the store open checks whether a server is waiting for it.
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -12,8 +12,8 @@ use super::local::{Local, Opener};
 use super::lock_holder;
 use super::remote::Remote;
 use crate::directory::StoreDir;
+use crate::error::{Error, ErrorKind, ErrorReason, Result};
 use crate::keys::{check_released, hold};
-use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
 /// How long to wait for a lock holder that does not respond, or a server that has not taken the
 /// lock yet.

@@ -26,19 +26,20 @@ use serde::de::DeserializeOwned;
 use serde_bytes::ByteBuf;
 
 use super::local::{Local, Opener};
-use super::network::{NetworkCall, NetworkRequest};
+use super::network::{NetworkCall, NetworkReply, NetworkRequest};
 use super::request::Effect::{self, Control, Read, Upkeep, Write};
 use super::request::{LONG, SHORT, call_enum, decode};
 use super::status::{Incarnations, QuickStatus};
 use crate::deletion::{self, EngineWrites, Shows, SpaceErasure};
 use crate::erasure::{self, Erasure, Progress, Review};
+use crate::error::Result;
 use crate::keys::Keyring;
 use crate::search::{PatternSelection, SearchHit};
 use crate::storage::Detail;
 use crate::tombstone::NewMark;
 use crate::writer::{
     Changes, CitationQuery, Cursor, Damage, DumpChanges, DumpStart, Keep, Latencies, Loss, Page,
-    PastChange, ReadMode, Removed, Reported, Result, Writes,
+    PastChange, ReadMode, Removed, Reported, Writes,
 };
 
 /// The version of the encoding of all calls and results. A test in `calls/encoding.rs` fails if
@@ -48,7 +49,13 @@ pub const VERSION: u32 = 11;
 /// A call whose result has the type `T`.
 pub struct Request<T> {
     pub call: Call,
-    take: fn(Reply) -> Option<T>,
+    take: Take<T>,
+}
+
+/// Extracts the result from the variant of a reply that is named after the call.
+enum Take<T> {
+    Store(fn(Reply) -> Option<T>),
+    Network(fn(NetworkReply) -> Option<T>),
 }
 
 impl<T: DeserializeOwned> Request<T> {
@@ -66,18 +73,21 @@ impl<T: DeserializeOwned> Request<T> {
 
     /// Extracts the result from the reply to this request.
     pub(super) fn result(&self, reply: Reply) -> Result<T> {
-        match reply {
-            Reply::Encoded(bytes) => decode(&bytes),
-            reply => Ok((self.take)(reply).expect("a reply is named after its call")),
-        }
+        let result = match (reply, &self.take) {
+            (Reply::Encoded(bytes), _) => return decode(&bytes),
+            (Reply::Network(reply), Take::Network(take)) => take(reply),
+            (reply, Take::Store(take)) => take(reply),
+            (_, Take::Network(_)) => None,
+        };
+        Ok(result.expect("a reply is named after its call"))
     }
 }
 
 impl Call {
     pub fn network<T>(request: &NetworkRequest<T>) -> Request<T> {
         Request {
-            call: Self::Network(request.0.clone()),
-            take: |_| None,
+            call: Self::Network(request.call.clone()),
+            take: Take::Network(request.take),
         }
     }
 
@@ -109,7 +119,10 @@ macro_rules! calls {
             pub fn $new($($($field: $type),*)?) -> Request<$result> {
                 Request {
                     call: Self::$name $(($($field),*))?,
-                    take: |reply| if let Reply::$name(value) = reply { Some(value) } else { None },
+                    take: Take::Store(|reply| match reply {
+                        Reply::$name(value) => Some(value),
+                        _ => None,
+                    }),
                 }
             }
         )*}
@@ -118,8 +131,10 @@ macro_rules! calls {
         #[cfg_attr(test, derive(serde::Deserialize))]
         pub enum Reply {
             $($name($result),)*
-            /// A result from another process, or from the network.
+            /// A result from another process.
             Encoded(Vec<u8>),
+            #[cfg_attr(test, serde(skip))]
+            Network(NetworkReply),
         }
 
         impl Reply {
@@ -128,6 +143,7 @@ macro_rules! calls {
                 match self {
                     $(Self::$name(value) => $encode(&value),)*
                     Self::Encoded(bytes) => bytes,
+                    Self::Network(reply) => reply.into_bytes(),
                 }
             }
         }
@@ -146,7 +162,7 @@ macro_rules! calls {
                     let shows: Shows<$result> = Shows::$shows $((&$shown))?;
                     Reply::$name(shows.read(&$local.retractor, $mode, || Ok($run))?)
                 })*
-                Call::Network(call) => Reply::Encoded($local.call_network(call)?),
+                Call::Network(call) => Reply::Network($local.call_network(call)?),
             })
         }
     };

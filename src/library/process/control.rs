@@ -30,8 +30,10 @@ use super::calls::{Call, Reply, VERSION, dispatch};
 use super::local::{Local, Opener};
 use super::request::{SHORT, decode};
 use super::response::Response;
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, ErrorReason, Result};
 use crate::platform::{self, FileInfo, Listener, Stream, environment};
-use crate::writer::{Error, ErrorKind, ErrorReason, ReadMode, Result, lock};
+use crate::writer::ReadMode;
 
 pub const SOCKET: &str = "control.sock";
 /// The longest message, in bytes.

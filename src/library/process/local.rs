@@ -12,11 +12,13 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use consilience_crdt::model::{Change, PatternId, ReplicaId, SpaceName};
 
-use super::network::{Network, NetworkCall, no_network};
-use super::request::{Effect, decode};
+use super::network::{Network, NetworkCall, NetworkReply, no_network};
+use super::request::Effect;
 use super::status::{Incarnations, QuickStatus, SpaceStatus, Status};
+use crate::concurrency::lock;
 use crate::deletion::{Eraser, RecentTombstones, Retractor, record_survivors};
 use crate::directory::{StoreDir, read_only, replace_file};
+use crate::error::{Error, ErrorKind, Result};
 use crate::keys::{
     FamilyKey, Keyring, Membership, NETWORK_KEY, SharedKey, check_released, release,
 };
@@ -25,22 +27,17 @@ use crate::spaces::SavedSpaces;
 use crate::storage::{Files, LogDirectory, MemoryIndex, TemporaryFiles};
 use crate::tombstone::{Erased, UNTRACKED, space_of};
 use crate::writer::{
-    Erasure, Error, ErrorKind, Identity, IndexSource, Keep, Own, Removed, Result, SpaceReplica,
-    Writer, Writes, lock,
+    Erasure, Identity, IndexSource, Keep, Own, Removed, SpaceReplica, Writer, Writes,
 };
 
 /// The settings of a network that starts with the first invitation or join, if not before.
 pub trait PreparedNetwork: Send + Sync {
-    /// Starts the network unless it is already running.
-    fn start(&self, local: &Local) -> Result<()>;
     /// Reads the spaces that the network will replicate.
     fn saved_spaces(&self) -> Result<SavedSpaces>;
     /// Whether the settings name any peers.
     fn has_peers(&self) -> bool;
-    /// Whether the settings name peers, with none of which the store has ever synced.
-    fn awaits_first_sync(&self) -> Result<bool>;
-    /// Fails if the settings cannot take effect without the operator's help.
-    fn check(&self, local: &Local) -> Result<()>;
+    /// Answers a call that needs no running network, and passes any other one on to that.
+    fn call(&self, local: &Local, call: NetworkCall) -> Result<NetworkReply>;
 }
 
 /// How a process has opened its store.
@@ -292,7 +289,10 @@ impl Local {
     pub fn separate_since(&self, cloned_at: Option<u64>) -> Result<String> {
         if let Some(network) = self.network() {
             // The network restarts with the new id.
-            let peer_id = || decode::<String>(&network.call(NetworkCall::PeerId)?);
+            let peer_id = || match network.call(NetworkCall::PeerId)? {
+                NetworkReply::PeerId(id) => Ok::<_, Error>(id),
+                _ => unreachable!("a reply is named after its call"),
+            };
             let old = peer_id()?;
             network.call(NetworkCall::Separate(cloned_at))?;
             let new = peer_id()?;
@@ -524,39 +524,32 @@ impl Local {
             .clone()
     }
 
-    /// Forwards a call to the network and returns the encoded response.
-    pub fn call_network(&self, call: NetworkCall) -> Result<Vec<u8>> {
+    /// Whether the network is running. Does not wait while a starting one saves its keys.
+    #[cfg(feature = "net")]
+    pub fn has_started_network(&self) -> bool {
+        matches!(self.network.try_read(), Ok(network) if network.is_some())
+    }
+
+    /// Executes a call that the store can answer itself, and forwards any other to the network.
+    pub fn call_network(&self, call: NetworkCall) -> Result<NetworkReply> {
         // Fail if the writer thread has exited, so that `serve` exits too. The check leaves the
         // fast open path, which a short command must not pay for to learn that it is offline.
         if call.effect() != Effect::Read || !self.writer.is_fast_path() {
             self.writer.commits()?;
         }
 
-        let prepared = lock(&self.prepared_network).clone();
-        let problem = || Some(prepared.as_ref()?.check(self).err()?.to_string());
         match &call {
-            NetworkCall::SettingsProblem => {
-                return Ok(consilience_crdt::model::codec::encode(&problem()));
+            NetworkCall::MergeSharedKey(key) => {
+                return self.merge_shared_key(key).map(NetworkReply::MergeSharedKey);
             }
-            // Reads of beliefs ask this, and must not wait while a starting network saves its keys.
-            NetworkCall::AwaitsFirstSync => {
-                let is_running =
-                    matches!(self.network.try_read(), Ok(network) if network.is_some());
-                if let (Some(prepared), false) = (&prepared, is_running) {
-                    return Ok(consilience_crdt::model::codec::encode(
-                        &prepared.awaits_first_sync()?,
-                    ));
-                }
-            }
-            NetworkCall::MergeSharedKey(key) => return self.merge_shared_key(key),
-            NetworkCall::Release => return self.release(),
+            NetworkCall::Release => return self.release().map(NetworkReply::Release),
             // A forced drop needs no network, so undoing it needs none either.
             NetworkCall::AddSpace(space)
                 if self.network().is_none() && self.writer.is_dropped(space) =>
             {
                 self.check_writable()?;
                 self.writer.add_space_and_wait(space.clone())?;
-                return Ok(consilience_crdt::model::codec::encode(&()));
+                return Ok(NetworkReply::AddSpace(()));
             }
             NetworkCall::AcceptKey(key) => {
                 // The guard keeps the network from starting, which also writes the records.
@@ -564,47 +557,28 @@ impl Local {
                 if network.is_none() {
                     self.check_writable()?;
                     Keyring::of(self.folder()).accept(&FamilyKey::ordinary(*key))?;
-                    return Ok(consilience_crdt::model::codec::encode(&false));
+                    return Ok(NetworkReply::AcceptKey(false));
                 }
             }
             NetworkCall::RotateKey => {
                 if let (Some(key), Some(directory)) = (self.shared_key()?, self.folder()) {
-                    return self.merge_shared_key(&key.rotated_for_store(directory, "")?);
+                    let rotated = key.rotated_for_store(directory, "")?;
+                    return self.merge_shared_key(&rotated).map(NetworkReply::RotateKey);
                 }
             }
             _ => {}
         }
 
-        #[cfg(feature = "net")]
-        if self.network().is_none()
-            && let Some(prepared) = &prepared
-        {
-            match call {
-                // The settings stay in place, so that a retry after a failure uses them too.
-                _ if call.enters_cluster() => prepared.start(self)?,
-                NetworkCall::KeepsLocal(space) => {
-                    let is_local =
-                        prepared.has_peers() && !prepared.saved_spaces()?.includes(&space);
-                    return Ok(consilience_crdt::model::codec::encode(&is_local));
-                }
-                NetworkCall::SpaceFilter => {
-                    return Ok(consilience_crdt::model::codec::encode(
-                        &prepared.saved_spaces()?.list(),
-                    ));
-                }
-                _ => {}
-            }
+        let prepared = lock(&self.prepared_network).clone();
+        match (prepared, call) {
+            (Some(prepared), call) => prepared.call(self, call),
+            (None, NetworkCall::SettingsProblem) => Ok(NetworkReply::SettingsProblem(None)),
+            (None, call) => self.network().ok_or_else(no_network)?.call(call),
         }
-
-        let not_connected = || match problem() {
-            Some(problem) => Error::new(ErrorKind::NotConnected, problem),
-            None => no_network(),
-        };
-        self.network().ok_or_else(not_connected)?.call(call)
     }
 
     /// Ends the hold on a copy, and returns once a running network is online.
-    fn release(&self) -> Result<Vec<u8>> {
+    fn release(&self) -> Result<()> {
         if let Some(folder) = self.folder()
             && check_released(folder).is_err()
         {
@@ -612,8 +586,8 @@ impl Local {
             release(folder)?;
         }
         match self.network() {
-            Some(network) => network.call(NetworkCall::Release),
-            None => Ok(consilience_crdt::model::codec::encode(&())),
+            Some(network) => network.call(NetworkCall::Release).map(drop),
+            None => Ok(()),
         }
     }
 
@@ -623,7 +597,7 @@ impl Local {
     }
 
     /// Saves the merged key, and returns once a running network has switched to it.
-    fn merge_shared_key(&self, key: &SharedKey) -> Result<Vec<u8>> {
+    fn merge_shared_key(&self, key: &SharedKey) -> Result<()> {
         let store_dir = self
             .store_dir()
             .ok_or_else(|| Error::new(ErrorKind::Invalid, "an in-memory store cannot be shared"))?;
@@ -631,8 +605,10 @@ impl Local {
         let _guard = lock(&self.key_update);
         Keyring::of_open(Some(&store_dir)).merge(key)?;
         match self.network() {
-            Some(network) => network.call(NetworkCall::MergeSharedKey(key.clone())),
-            None => Ok(consilience_crdt::model::codec::encode(&())),
+            Some(network) => network
+                .call(NetworkCall::MergeSharedKey(key.clone()))
+                .map(drop),
+            None => Ok(()),
         }
     }
 }

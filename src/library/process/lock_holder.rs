@@ -9,8 +9,8 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use crate::error::{Error, Result};
 use crate::platform::{Lock, LockFile, is_suspended, locking_process};
-use crate::writer::{Error, Result};
 
 /// Shorter suspensions are ignored, because CPU limiters stop and resume a process repeatedly.
 const GRACE_PERIOD: Duration = Duration::from_millis(200);

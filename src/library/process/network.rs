@@ -7,7 +7,6 @@ mod configured;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::marker::PhantomData;
 use std::ops::{Add, AddAssign, Sub};
 use std::time::{Duration, SystemTime};
 
@@ -15,12 +14,13 @@ use serde::{Deserialize, Serialize};
 
 pub use self::configured::{ConfiguredPeer, ConfiguredState};
 use consilience_crdt::model::SpaceName;
+use consilience_crdt::model::codec::encode_fields;
 
 use super::request::Effect::{self, Control, Read};
 use super::request::{LONG, SHORT, call_enum};
+use crate::error::{Error, ErrorKind, Result};
 use crate::keys::SharedKey;
 use crate::spaces::SpaceLists;
-use crate::writer::{Error, ErrorKind, Result};
 
 pub trait Network: Send + Sync {
     /// Closes all connections and cancels running calls. Later calls fail.
@@ -32,12 +32,15 @@ pub trait Network: Send + Sync {
     /// Reads the saved spaces, which for an in-memory store only the node has.
     #[cfg(feature = "net")]
     fn saved_spaces(&self) -> Result<crate::spaces::SavedSpaces>;
-    /// Executes a call and returns the encoded response.
-    fn call(&self, call: NetworkCall) -> Result<Vec<u8>>;
+    /// Executes a call, and returns the reply of the same name.
+    fn call(&self, call: NetworkCall) -> Result<NetworkReply>;
 }
 
 /// A network call whose result has the type `T`.
-pub struct NetworkRequest<T>(pub(super) NetworkCall, PhantomData<T>);
+pub struct NetworkRequest<T> {
+    pub(super) call: NetworkCall,
+    pub(super) take: fn(NetworkReply) -> Option<T>,
+}
 
 /// Defines [`NetworkCall`] from rows like those in `calls.rs`. The network implements the calls.
 macro_rules! network_calls {
@@ -50,18 +53,31 @@ macro_rules! network_calls {
             NetworkCall { $($(#[$meta])* $name $(($($field: $type),*))?, $effect, $timeout;)* }
         }
 
-        /// The result of each call, for the test of their encodings.
-        #[cfg(test)]
-        #[derive(Deserialize)]
-        #[expect(dead_code, reason = "only the shape is read")]
+        /// The result of the call of the same name. The variant itself is never sent.
+        #[cfg_attr(test, derive(Deserialize))]
         pub enum NetworkReply {
             $($name($result),)*
+        }
+
+        impl NetworkReply {
+            /// Encodes the value for another process.
+            pub fn into_bytes(self) -> Vec<u8> {
+                match self {
+                    $(Self::$name(value) => encode_fields(&value),)*
+                }
+            }
         }
 
         #[allow(dead_code, reason = "the holder makes some calls itself, and ignores their replies")]
         impl NetworkCall {$(
             pub fn $new($($($field: $type),*)?) -> NetworkRequest<$result> {
-                NetworkRequest(Self::$name $(($($field),*))?, PhantomData)
+                NetworkRequest {
+                    call: Self::$name $(($($field),*))?,
+                    take: |reply| match reply {
+                        NetworkReply::$name(value) => Some(value),
+                        _ => None,
+                    },
+                }
             }
         )*}
     };

@@ -17,8 +17,9 @@ use super::control::{SOCKET, in_transition, is_store_error, receive, send};
 use super::lock_holder;
 use super::request::decode;
 use super::response::Response;
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, ErrorReason, Result};
 use crate::platform::Stream;
-use crate::writer::{Error, ErrorKind, ErrorReason, Result, lock};
 
 /// After this long without progress, check whether the lock holder is suspended.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use consilience_crdt::model::{Dot, SpaceName};
 
 use super::calls::{Call, Reply, Request};
-use crate::writer::{Result, Writes};
+use crate::error::Result;
+use crate::writer::Writes;
 
 /// A batch of changes that only remove, and the state of its attempts.
 pub struct Removal<'a> {
@@ -78,7 +79,8 @@ mod tests {
 
     use super::super::calls::dispatch;
     use super::*;
-    use crate::writer::{Error, ErrorKind, ReadMode};
+    use crate::error::{Error, ErrorKind};
+    use crate::writer::ReadMode;
     use crate::{Observation, Store};
 
     #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use consilience_crdt::model::codec::read;
 use serde::de::DeserializeOwned;
 
-use crate::writer::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Result};
 
 /// How long to wait for a response before the lock holder counts as unresponsive.
 pub const SHORT: Duration = Duration::from_secs(30);

@@ -10,7 +10,7 @@ use consilience_crdt::model::codec::encode_fields;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use crate::writer::{Error, ErrorKind, ErrorReason, Result};
+use crate::error::{Error, ErrorKind, ErrorReason, Result};
 
 /// The lock holder's response: an encoded value or an error.
 #[derive(Deserialize)]

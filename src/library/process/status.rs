@@ -7,7 +7,8 @@ use consilience_crdt::model::{Digest, ReplicaId, SpaceName};
 use serde::{Deserialize, Serialize};
 
 use crate::directory::Incarnation;
-use crate::writer::{Result, unless_dropped};
+use crate::error::Result;
+use crate::writer::unless_dropped;
 
 /// A summary of a store's contents and health.
 #[derive(Clone, Debug, Serialize, Deserialize)]

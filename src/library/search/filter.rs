@@ -22,7 +22,7 @@ use serde_json::{Map, Value};
 
 use super::index::fields::{Field, elements, mean_confidence};
 use super::index::terms::terms;
-use crate::writer::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Result};
 
 /// What each condition adds to the size of a filter, besides its field name and values.
 const CONDITION_BYTES: usize = 32;

@@ -47,10 +47,11 @@ use self::posting_list::PostingList;
 use self::runs::{Run, Runs, Sorter};
 use super::text::words::Term;
 use super::vectors::Vectors;
+use crate::concurrency::lock;
 use crate::storage::{
     Fingerprint, Index, MemoryIndex, Reader, SEARCH_FINGERPRINT, SortedFile, SortedWriter, Visit,
 };
-use crate::writer::{Cursor, lock};
+use crate::writer::Cursor;
 
 /// Version of the index file. Increment it when the tokenizer or the encoding of any row changes,
 /// so that old files are rebuilt.

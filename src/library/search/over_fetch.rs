@@ -1,6 +1,6 @@
 //! Selects results from a ranking of which only the top can be requested.
 
-use crate::writer::Result;
+use crate::error::Result;
 
 /// The factor by which [`over_fetch`] raises the number of candidates in each round.
 const OVER_FETCH_FACTOR: usize = 4;

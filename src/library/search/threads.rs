@@ -4,8 +4,9 @@ use std::sync::Mutex;
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
+use crate::concurrency::lock;
+use crate::error::Result;
 use crate::platform::threads::THREADS;
-use crate::writer::{Result, lock};
 
 /// The most threads of [`flatten_in_parallel`]. One consumer cannot keep up with more, and each
 /// needs a buffer.
@@ -58,7 +59,7 @@ pub fn flatten_in_parallel<T: Send, Job: Iterator<Item = Result<T>>>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::writer::{Error, ErrorKind};
+    use crate::error::{Error, ErrorKind};
 
     #[test]
     fn items_arrive_in_order_until_the_consumer_fails() {

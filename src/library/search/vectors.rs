@@ -22,8 +22,8 @@ use fearless_simd::{Level, dispatch};
 use self::centers::{Centers, Split, unit};
 use self::quantized::{Query, Row};
 use super::over_fetch::over_fetch;
+use crate::error::Result;
 use crate::platform::threads::{THREADS, from_queue};
-use crate::writer::Result;
 
 /// Seeds are chosen by the best bound in each block of this many candidates, which is much faster
 /// than selecting among all of them.

@@ -19,7 +19,7 @@ use consilience_crdt::model::sample_size;
 use self::rows::{
     ACTIVE_CHECKSUM, EPISODES, Kind, POSITION, REWRITE, SEALED_CHECKSUMS, is_of_pattern,
 };
-use super::sharing::lock;
+use crate::concurrency::lock;
 use crate::platform::environment::{Limit, lowered};
 
 /// Index updates by key. A `None` value deletes the row.

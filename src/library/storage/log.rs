@@ -35,7 +35,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use consilience_crdt::replica::Position;
 
 use self::files::Files;
-use super::sharing::{copy_error, lock};
+use super::sharing::copy_error;
+use crate::concurrency::lock;
 use crate::platform::environment::{Limit, lowered};
 use crate::platform::is_bad_sector;
 

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, Once};
 use std::thread;
 
-use super::sharing::lock;
+use crate::concurrency::lock;
 
 /// The start of the names of the threads that all sled databases share.
 const SLED_THREADS: &str = "sled-io-";

@@ -30,7 +30,7 @@ use super::log::fingerprint::Fingerprint;
 use super::log::runs::Runs;
 use super::log::{self, RawRecord};
 use super::lost::read_bound;
-use super::sharing::lock;
+use crate::concurrency::lock;
 use crate::tombstone::EpisodeDigest;
 
 /// Typical size of a record without its embeddings and texts, in bytes.

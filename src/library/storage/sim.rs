@@ -4,7 +4,7 @@ use std::io::{Seek, SeekFrom, Write};
 
 use super::disk::Disk;
 use super::log::files::{Files, TemporaryFiles};
-use super::sharing::lock;
+use crate::concurrency::lock;
 
 const IN_MEMORY: &str = "in-memory simulation files cannot fail";
 

@@ -30,7 +30,7 @@ use super::index::rows::{self, Kind, actor_of, damaged, digest_of, events_key};
 use super::log::ReadAhead;
 use super::lost::{encode_with_bound, read_bound};
 use super::reader::record;
-use super::sharing::lock;
+use crate::concurrency::lock;
 use crate::tombstone::EpisodeDigest;
 
 /// The replica of one space of a store.

@@ -10,9 +10,9 @@ use super::snapshot::Episodes;
 use super::space::{Space, parse_ids};
 use crate::beliefs::{BeliefCache, BeliefSummaries, Beliefs, Overlaps, Unread};
 use crate::deletion::Shows;
+use crate::error::{ErrorKind, Result};
 use crate::process::Call;
 use crate::tombstone::{BY_MEANING, Overrides, Related, Threshold, TombstoneIndex, Tombstones};
-use crate::writer::{ErrorKind, Result};
 
 impl Space {
     /// Returns the current beliefs: groups of patterns whose embeddings have a cosine similarity of

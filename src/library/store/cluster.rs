@@ -19,12 +19,12 @@ use self::peer_id::PeerId;
 use self::ticket::Ticket;
 use super::handle::Store;
 use super::space::Space;
+use crate::error::{ErrorKind, Result};
 use crate::keys::{Keyring, Membership, SharedKey, check_released, has_run_node};
 use crate::process::{
     Admission, Call, ConfiguredPeer, Decision, NetworkCall, PeerStatus, ReplacedPeer,
     SpacePlacement, Synced,
 };
-use crate::writer::{ErrorKind, Result};
 
 /// The longest that a single call waits for peers. Longer waits are split into several calls.
 const WAIT_MAX: Duration = Duration::from_secs(30);

@@ -8,8 +8,9 @@ use consilience_crdt::model::{EpisodeId, PatternId, SpaceName};
 use super::handle::WeakStore;
 use super::space::Space;
 use crate::beliefs::EpisodeSource;
+use crate::error::Result;
 use crate::process::Call;
-use crate::writer::{CitationQuery, Result};
+use crate::writer::CitationQuery;
 
 /// A passive handle to a space that does not keep its store open, because the store's own views
 /// hold it.

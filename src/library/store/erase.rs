@@ -14,6 +14,7 @@ use super::handle::Store;
 use super::space::{Space, parse_ids, timestamped};
 use super::transport::Versions;
 use crate::erasure::{ALL_PATTERNS, Erasure, KEYS_MAX, PATTERNS_MAX, REMOVAL_BATCH};
+use crate::error::{Error, ErrorKind, ErrorReason, Result};
 use crate::keys::Keyring;
 use crate::platform::environment;
 use crate::process::ErasedNode;
@@ -21,7 +22,7 @@ use crate::process::{Call, NetworkCall};
 use crate::tombstone::{
     Erased, ErasedHeader, Extent, NewMark, SharedEpisodes, Tombstone, is_sentinel,
 };
-use crate::writer::{Error, ErrorKind, ErrorReason, Removed, Result, milliseconds, random};
+use crate::writer::{Removed, milliseconds, random};
 
 /// How often [`Space::erase`] polls for nodes that have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

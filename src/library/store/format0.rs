@@ -29,11 +29,11 @@ use self::files::if_found;
 use self::rows::Rows;
 use super::handle::{Mode, Store};
 use crate::directory::StoreDir;
+use crate::error::{Error, ErrorKind, Result};
 use crate::keys::NETWORK_KEY;
 use crate::platform::{self, LockFile, sync_directory};
 use crate::process::{Access, Local};
 use crate::storage::{PanicGuard, TemporaryFiles};
-use crate::writer::{Error, ErrorKind, Result};
 
 /// The first line of the old `FORMAT` file. The current format has a space character instead of the
 /// hyphen.

@@ -16,10 +16,12 @@ use serde::de::DeserializeOwned;
 
 use self::cached::{FeedCounters, FirstSync, Views};
 use self::long_polls::LongPolls;
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, Result};
 use crate::process::{
     Access, Call, Claim, Effect, Local, NetworkRequest, QuickStatus, Request, Status, no_network,
 };
-use crate::writer::{Error, ErrorKind, Journal, Result, lock};
+use crate::writer::Journal;
 
 /// Whether a handle may change the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

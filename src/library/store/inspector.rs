@@ -14,9 +14,10 @@ use consilience_crdt::model::{DIMENSIONS_MAX, Key, Pattern, PatternId};
 use super::patterns::Partition;
 use super::space::Space;
 use crate::deletion::Shows;
+use crate::error::Result;
 use crate::process::{Call, Local};
 use crate::storage::cache_directory;
-use crate::writer::{EmbeddingMatrix, PastChange, Result};
+use crate::writer::{EmbeddingMatrix, PastChange};
 
 /// Diagnostics for a space, and its belief threshold. Returned by [`Space::inspect`]. Most
 /// diagnostics read the whole space or the whole log. Those that list patterns fail with

@@ -16,8 +16,9 @@ use super::cluster::peer_id::PeerId;
 use super::format0;
 use super::handle::Store;
 use super::space::parse_ids;
+use crate::error::{Error, ErrorKind, Result};
 use crate::process::{Call, ErasedNode, Incarnations};
-use crate::writer::{Damage, Error, ErrorKind, Result, milliseconds};
+use crate::writer::{Damage, milliseconds};
 
 /// The operations that keep a store healthy, returned by [`Store::maintenance`].
 #[derive(Clone, Debug)]

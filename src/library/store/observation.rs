@@ -12,8 +12,9 @@ use consilience_crdt::model::{
 };
 use serde::Serialize;
 
+use crate::error::{Error, Result};
 use crate::platform::environment;
-use crate::writer::{Error, Result, milliseconds};
+use crate::writer::milliseconds;
 
 /// A write to one pattern, typically the result of a consolidation run.
 ///

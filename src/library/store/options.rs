@@ -7,8 +7,8 @@ use consilience_crdt::model::ReplicaId;
 use super::format0;
 use super::handle::{Mode, Store};
 use crate::directory::with_denial;
+use crate::error::{Error, ErrorKind, ErrorReason, Result};
 use crate::process::{Access, Claim};
-use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
 /// Options for opening a store, returned by [`Store::options`].
 ///

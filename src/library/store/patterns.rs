@@ -11,9 +11,10 @@ use consilience_crdt::model::codec::key;
 use consilience_crdt::model::{Key, Pattern};
 
 use super::space::Space;
+use crate::error::Result;
 use crate::platform::environment;
 use crate::process::Call;
-use crate::writer::{Page, Result, key_ranges};
+use crate::writer::{Page, key_ranges};
 
 /// An iterator over the patterns of a space, returned by [`Space::iter`].
 pub struct Patterns {

@@ -16,9 +16,9 @@ use super::space::Space;
 use super::space::parse_ids;
 use crate::beliefs::{BeliefSummary, Member};
 use crate::deletion::Shows;
+use crate::error::{Error, ErrorKind, Result};
 use crate::process::{Call, Local};
 use crate::search::{Filter, PatternSelection, SearchHit, TextMatch};
-use crate::writer::{Error, ErrorKind, Result};
 
 /// The minimum number of candidates that a hybrid query requests from each of the two searches.
 const CANDIDATES: usize = 100;

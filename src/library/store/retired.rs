@@ -7,8 +7,9 @@ use consilience_crdt::model::{EpisodeId, PatternId};
 
 use super::space::{Space, parse_ids, timestamped};
 use super::trash::Trash;
+use crate::error::{ErrorKind, Result};
 use crate::tombstone::RetiredHeader;
-use crate::writer::{ErrorKind, Result, random};
+use crate::writer::random;
 
 /// The most ids per write, which must fit into one call to another process.
 const BATCH_SIZE: usize = 16_384;

@@ -14,10 +14,11 @@ use consilience_crdt::model::{Edit, Key, Pattern, PatternId, Snapshot};
 
 use super::handle::cached::{Released, View};
 use super::space::Space;
+use crate::concurrency::lock;
 use crate::deletion::Shows;
+use crate::error::{ErrorKind, Result};
 use crate::process::Call;
 use crate::tombstone::{Salt, Sentinel, Tombstones, holds_digests};
-use crate::writer::{ErrorKind, Result, lock};
 
 /// Reading a pattern with this many episodes again is as fast as finding out what has changed.
 const REREAD_EPISODES_MAX: usize = 32;

@@ -14,11 +14,13 @@ use serde::de::DeserializeOwned;
 
 use super::handle::Store;
 use super::observation::{Observation, warn_about_dropped};
+use crate::concurrency::lock;
 use crate::deletion::Shows;
+use crate::error::{Error, ErrorKind, Result};
 use crate::platform::environment;
 use crate::process::{Call, Local, Removal, Request};
 use crate::tombstone::{BY_MEANING, space_of};
-use crate::writer::{Error, ErrorKind, ReadMode, Reported, Result, Writes, lock, milliseconds};
+use crate::writer::{ReadMode, Reported, Writes, milliseconds};
 
 /// A named set of patterns, and the unit of replication. Cheap to clone.
 ///

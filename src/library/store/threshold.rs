@@ -4,8 +4,9 @@ use consilience_crdt::model::PatternId;
 
 use super::inspector::Inspector;
 use super::space::timestamped;
+use crate::error::{Error, ErrorKind, Result};
 use crate::tombstone::{THRESHOLD_SETTING, Threshold};
-use crate::writer::{Error, ErrorKind, Result, random};
+use crate::writer::random;
 
 impl Inspector<'_> {
     /// Returns the minimum cosine similarity at which two patterns of this space have the same

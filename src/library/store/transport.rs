@@ -17,9 +17,9 @@ use serde_bytes::ByteBuf;
 use super::observation::Observation;
 use super::space::Space;
 use crate::erasure::Erasure;
+use crate::error::{Error, ErrorKind, Result};
 use crate::process::Call;
 use crate::tombstone::has_engine_writes;
-use crate::writer::{Error, ErrorKind, Result};
 
 /// How long loading a dump waits for the store to finish a catch-up with a peer.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(60);

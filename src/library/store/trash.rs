@@ -16,13 +16,14 @@ use itertools::Itertools;
 
 use super::observation::Observation;
 use super::space::Space;
+use crate::error::{Error, ErrorKind, Result};
 use crate::platform::environment;
 use crate::process::Call;
 use crate::tombstone::{
     Tombstone, TombstoneIndex, has_lost_text, keeps_content, keeps_mean, real_embedding,
     real_label, rivals,
 };
-use crate::writer::{Error, ErrorKind, Result, milliseconds};
+use crate::writer::milliseconds;
 
 /// The most episodes that a pattern in the trash can have. The rest of the limit is reserved for
 /// the tombstone's marker episodes: a few for the removal, and one for each of up to 100 similar

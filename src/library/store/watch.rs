@@ -15,9 +15,10 @@ use std::time::{Duration, Instant};
 use consilience_crdt::model::{Key, Pattern, PatternId, SpaceName};
 
 use super::space::Space;
+use crate::error::{Error, ErrorKind, Result};
 use crate::process::{Call, Request};
 use crate::writer::Changes;
-use crate::writer::{Cursor, Error, ErrorKind, Result};
+use crate::writer::Cursor;
 
 /// The timeout of a single long poll.
 const WAIT_MAX: Duration = Duration::from_secs(3600);

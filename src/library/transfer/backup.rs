@@ -8,11 +8,12 @@ use consilience_crdt::model::SpaceName;
 
 use super::dump::write_body;
 use super::lines::{Form, StoreLine, Trailer};
+use crate::error::{Error, ErrorKind, Result};
 use crate::json::write_json_line;
 use crate::process::{Call, Incarnations};
 use crate::store::{Space, Store};
 use crate::tombstone::space_of;
-use crate::writer::{DumpStart, Error, ErrorKind, Result, unless_dropped};
+use crate::writer::{DumpStart, unless_dropped};
 
 impl Store {
     /// Writes a backup of the store: a [dump](Space::dump) of each space. Readers refuse a backup

@@ -12,9 +12,9 @@ use consilience_crdt::replica::Stored;
 use super::FromCopy;
 use super::parse::Dump;
 use super::spool::Spool;
+use crate::error::Result;
 use crate::process::{Call, Incarnations};
 use crate::store::Space;
-use crate::writer::Result;
 
 /// Looks for patterns to which `space` and `dump` have concurrently given different confidences
 /// under the replica id of the store. Reads the space only if the dump has any such opinion.

@@ -15,10 +15,11 @@ use consilience_crdt::replica::State;
 
 use super::Digests;
 use super::lines::{EventHasher, FORMATS, Form, HashesLine, Header, PatternLine, Trailer};
+use crate::error::{Error, ErrorKind, Result};
 use crate::json::write_json_line;
 use crate::process::Call;
 use crate::store::Space;
-use crate::writer::{DumpStart, Error, ErrorKind, Result};
+use crate::writer::DumpStart;
 
 /// The approximate number of event hashes to read per call.
 const HASH_BATCH_SIZE: usize = 8192;

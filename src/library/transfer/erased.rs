@@ -10,10 +10,10 @@ use consilience_crdt::model::codec::key;
 use consilience_crdt::model::{Dot, Entries, Entry, Key, Pattern, PatternId, Versions};
 
 use crate::erasure::Erasure;
+use crate::error::{Error, ErrorKind, Result};
 use crate::process::Call;
 use crate::store::Space;
 use crate::tombstone::{Erased, Extent, Marks, Tombstone, keeps_text, source_of};
-use crate::writer::{Error, ErrorKind, Result};
 
 /// The erasures from one space of which a dump lacks an event.
 pub struct ErasedSince {

@@ -13,10 +13,10 @@ use consilience_crdt::replica::{Memory, Position, Replica};
 use super::parse::{Dump, read_all};
 use super::spool::Spool;
 use super::{Digests, Loaded, count_changed};
+use crate::error::Result;
 use crate::process::{Access, Call, Local};
 use crate::storage::TemporaryFiles;
 use crate::store::{Mode, Space, Store};
-use crate::writer::Result;
 
 /// The number of patterns that [`Store::from_dump`] adds per batch.
 const BATCH: usize = 256;

@@ -23,9 +23,9 @@ use super::lines::{
 };
 use super::spool::Spool;
 use super::values::Values;
+use crate::error::{Error, ErrorKind, Result};
 use crate::process::Incarnations;
 use crate::tombstone::{has_engine_writes, space_of};
-use crate::writer::{Error, ErrorKind, Result};
 
 /// Reads at least one dump, and fails if the input ends early. `space` overrides the destination.
 pub fn read_all(

@@ -16,10 +16,10 @@ use super::lines::Header;
 use super::spool::Spool;
 use super::values::Values;
 use super::{Loaded, count_changed};
+use crate::error::Result;
 use crate::json::{Episode, Time};
 use crate::platform::threads::join;
 use crate::store::{Observation, Space, Store};
-use crate::writer::Result;
 
 /// The observations for a space are stored in one batch if they have up to this many bytes.
 const SINGLE_BATCH_BYTES: u64 = 4 * 1024 * 1024;

@@ -20,10 +20,10 @@ use super::parse::Dump;
 use super::spool::Spool;
 use crate::beliefs::BeliefCache;
 use crate::deletion::SeriesEnds;
+use crate::error::{Error, ErrorKind, Result};
 use crate::process::Call;
 use crate::store::Space;
 use crate::tombstone::{Threshold, Tombstone, TombstoneIndex, retraction_updates};
-use crate::writer::{Error, ErrorKind, Result};
 
 /// States are restored in batches of about this many bytes.
 const BATCH_BYTES: usize = 4 * 1024 * 1024;

@@ -26,11 +26,11 @@ use super::parse::{Dump, read_all};
 use super::restore::{LeftOut, Restorable};
 use super::spool::Spool;
 use crate::erasure::Erasure;
+use crate::error::{Error, ErrorKind, Result};
 use crate::process::{Call, Incarnations};
 use crate::spaces::list_spaces;
 use crate::store::{self, Space, Store};
 use crate::tombstone::space_of;
-use crate::writer::{Error, ErrorKind, Result};
 
 /// The way in which dumps are stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -9,7 +9,7 @@ use std::io::BufRead;
 
 use serde::de::DeserializeOwned;
 
-use crate::writer::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Result};
 
 /// The maximum size of a value in bytes.
 const VALUE_MAX: usize = 128 * 1024 * 1024;

@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 
 use consilience_crdt::model::{PatternId, SpaceName};
 
+use crate::error::{ErrorKind, Result};
 use crate::process::Call;
 use crate::store::{Space, SpacePolicy, Store};
 use crate::tombstone::space_of;
-use crate::writer::{ErrorKind, Result};
 
 impl Store {
     /// Returns those of `names` that a backup marks. Local spaces need no mark.

@@ -2,10 +2,10 @@
 
 use consilience_crdt::model::SpaceName;
 
-use super::error::Result;
 use super::handle::Writer;
 use super::thread::WriterThread;
 use super::thread::job::GROUP_COMMIT;
+use crate::error::Result;
 use crate::storage::SpaceReplica;
 
 /// The replicas of all spaces, as a job of [`Writer::submit_batch`] sees them.

@@ -22,9 +22,9 @@ use consilience_crdt::replica::{Position, Record, Theirs};
 use event_listener::{EventListener, Listener};
 use serde::{Deserialize, Serialize};
 
-use super::error::{Error, ErrorKind, Result};
 use super::handle::Writer;
 use super::shared::View;
+use crate::error::{Error, ErrorKind, Result};
 use crate::storage::Detail;
 
 /// A batch ends after this many changed patterns, or this many bytes of the log. A watcher reads

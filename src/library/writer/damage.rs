@@ -13,13 +13,14 @@ use consilience_crdt::model::{Key, PatternId, SpaceName};
 use consilience_crdt::replica::{DAMAGED_LOG, Excerpt, LossId};
 use serde::{Deserialize, Serialize};
 
-use super::error::{Error, ErrorKind, Result};
 use super::handle::Writer;
 use super::reads::estimated_size;
 use super::restrictions::{is_shared, unknown_spaces, unless_dropped};
+use crate::concurrency::lock;
 use crate::erasure;
+use crate::error::{Error, ErrorKind, Result};
 use crate::spaces::list_spaces;
-use crate::storage::{Detail, Reader, lock};
+use crate::storage::{Detail, Reader};
 use crate::tombstone::space_of;
 
 /// The bytes of the log that one job checks for damage.

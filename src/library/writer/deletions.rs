@@ -26,13 +26,14 @@ use consilience_crdt::replica::{self, Rule};
 use self::state::{NewDeletions, Recorded};
 use self::suspects::{Deleted, Suspects, find_retractions};
 use super::changes::Cursor;
-use super::error::{Error, ErrorKind, Result, closed};
 use super::handle::Writer;
 use super::shared::Commit;
 use super::system::random;
 use super::thread::WriterThread;
 use super::thread::job::OWN_COMMIT;
-use crate::storage::{ChangedPattern, SpaceReplica, lock};
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, Result, closed};
+use crate::storage::{ChangedPattern, SpaceReplica};
 use crate::tombstone::{Erased, Retraction, space_of, tombstones_of};
 
 /// The changed patterns of the spaces that share one tombstone space.

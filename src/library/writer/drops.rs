@@ -18,12 +18,13 @@ use std::collections::BTreeSet;
 
 use consilience_crdt::model::SpaceName;
 
-use super::error::{Error, ErrorKind, ErrorReason, Result};
 use super::handle::Writer;
 use super::restrictions::SpaceVersions;
 use super::thread::job::{GROUP_COMMIT, OWN_COMMIT, self_committing};
 use super::thread::{WriterThread, is_blank};
-use crate::storage::{DroppedSpace, lock};
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, ErrorReason, Result};
+use crate::storage::DroppedSpace;
 use crate::tombstone::space_of;
 
 /// The error of [`Writer::finish_drop`] for a space that has received remote events while fenced.

@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering;
 use consilience_crdt::model::{Change, Key, SpaceName};
 use consilience_crdt::replica::{self, AnyReplica};
 
-use super::error::{Error, Result};
 use super::handle::Writer;
 use super::restrictions::unless_dropped;
 use super::system::{milliseconds, random};
+use crate::concurrency::lock;
 use crate::erasure::{ALL_PATTERNS, EVENTS_MAX, Erasure, ErasureIo};
+use crate::error::{Error, Result};
 use crate::platform::environment;
-use crate::storage::lock;
 
 impl Erasure {
     /// Creates a request with a random id, the current time and no events.

@@ -18,12 +18,12 @@ use consilience_crdt::model::{Key, SpaceName};
 use consilience_crdt::replica::Storage;
 
 use super::clock::Clock;
-use super::error::Result;
 use super::handle::Writer;
 use super::thread::WriterThread;
 use super::thread::index_source::IndexSource;
 use super::thread::job::OWN_COMMIT;
 use crate::erasure;
+use crate::error::Result;
 use crate::tombstone::{expire, holds_digests};
 
 /// Delay before the first sweep. Most commands exit sooner, and so do not pay for one.

@@ -13,14 +13,15 @@ use std::thread::{self, JoinHandle};
 use consilience_crdt::model::{ReplicaId, SpaceName};
 use consilience_crdt::replica::{self, Position};
 
-use super::error::{Result, closed};
 use super::shared::{Commit, Identity, Shared, View};
 use super::thread::WriterThread;
 use super::thread::index_source::IndexSource;
 use super::thread::job::{GROUP_COMMIT, Job, JobKind};
 use super::thread::latencies::Latencies;
+use crate::concurrency::lock;
+use crate::error::{Result, closed};
 use crate::platform::environment;
-use crate::storage::{Files, Reader, SpaceReplica, lock};
+use crate::storage::{Files, Reader, SpaceReplica};
 
 /// A handle to the writer thread of a store. Cheap to clone.
 #[derive(Clone)]

@@ -20,9 +20,9 @@ use consilience_crdt::replica::{Record, Storage};
 use serde::{Deserialize, Serialize};
 
 use self::authors::Authors;
-use super::error::Result;
 use super::handle::Writer;
 use super::shared::View;
+use crate::error::Result;
 use crate::storage::Detail;
 use crate::storage::SpaceReplica;
 

@@ -9,9 +9,9 @@ use consilience_crdt::model::{Content, Digest, Key, PatternId, SpaceName};
 use consilience_crdt::replica::{Excerpt, Place};
 use itertools::Itertools;
 
-use super::error::Result;
 use super::handle::Writer;
 use super::reads::key_ranges;
+use crate::error::Result;
 use crate::platform::threads::{THREADS, map_in_parallel};
 use crate::storage::{Detail, Reader};
 

@@ -20,13 +20,14 @@ use consilience_crdt::model::{Digest, Dot, Hash4, Key, Pattern, PatternId, Space
 use consilience_crdt::replica::{self, Excerpt, State, Storage};
 
 use self::contents::{read_pattern, read_sampled};
-use super::error::{Error, ErrorKind, Result, closed};
 use super::handle::Writer;
 use super::shared::View;
 use super::thread::job::{Job, OWN_COMMIT};
 use super::thread::{Completion, WriterThread};
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, Result, closed};
 use crate::platform::environment::{self, Limit};
-use crate::storage::{Detail, Reader, SpaceReplica, lock};
+use crate::storage::{Detail, Reader, SpaceReplica};
 use crate::tombstone::holds_digests;
 
 /// Approximate size of a page of patterns or states, in bytes.

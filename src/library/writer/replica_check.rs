@@ -13,12 +13,13 @@ use consilience_crdt::model::{Key, SpaceName};
 use consilience_crdt::replica::VersionRow;
 use serde::{Deserialize, Serialize};
 
-use super::error::{Error, ErrorKind, Result, closed};
 use super::handle::{FollowUps, Writer};
 use super::restrictions::SpaceVersions;
 use super::thread::WriterThread;
 use super::thread::job::{Job, OWN_COMMIT};
-use crate::storage::{Detail, lock};
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, Result, closed};
+use crate::storage::Detail;
 use crate::tombstone::space_of;
 
 /// One job of the scan reads up to this many patterns, and stops early after this many bytes.

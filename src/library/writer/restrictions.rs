@@ -7,8 +7,8 @@ use consilience_crdt::model::SpaceName;
 use consilience_crdt::replica::VersionRow;
 use serde::{Deserialize, Serialize};
 
-use super::error::{Error, ErrorKind, ErrorReason, Result};
 use crate::erasure;
+use crate::error::{Error, ErrorKind, ErrorReason, Result};
 use crate::tombstone::space_of;
 
 /// The events of a space and of its tombstone space. Sent to peers.

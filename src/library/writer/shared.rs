@@ -11,11 +11,12 @@ use consilience_crdt::model::{Actor, Digest, Event, Key, ReplicaId, SpaceName, V
 use consilience_crdt::replica::{LossId, Position};
 
 use super::changes::journal::Journal;
-use super::error::Result;
 use super::restrictions::Restrictions;
 use super::system::random;
 use super::thread::latencies::Latencies;
-use crate::storage::{Reader, lock};
+use crate::concurrency::lock;
+use crate::error::Result;
+use crate::storage::Reader;
 use crate::tombstone::Erased;
 
 /// The identity of a store.

@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use consilience_crdt::model::TIME_MAX;
 
-use super::error::Result;
+use crate::error::Result;
 use crate::platform::environment;
 
 /// Converts `time` to milliseconds since the Unix epoch, clamped to the range that dumps can

@@ -29,11 +29,12 @@ use itertools::Itertools;
 use self::index_source::{IndexSource, fall_back_to_memory};
 use super::compaction::state::Compaction;
 use super::deletions::state::Deletions;
-use super::error::{Error, ErrorKind, Result, closed};
 use super::restrictions::{awaited_space, unknown_spaces};
 use super::shared::{AppliedEvents, Commit, Shared, View};
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, Result, closed};
 use crate::platform::{boot_id, environment};
-use crate::storage::{Checkpoint, Disk, Files, Index, SledIndex, SpaceReplica, SpaceStorage, lock};
+use crate::storage::{Checkpoint, Disk, Files, Index, SledIndex, SpaceReplica, SpaceStorage};
 use crate::tombstone;
 
 /// Prefix of the error message for a write that had no effect.

@@ -17,14 +17,15 @@ use consilience_crdt::replica::{
     self, BatchOutcome, Client, Next, Response, RestoreActors, State, VersionRow,
 };
 
-use super::error::{Error, ErrorKind, Result, closed};
 use super::handle::Writer;
 use super::shared::{Commit, Identity};
 use super::system::{milliseconds, random};
 use super::thread::job::{GROUP_COMMIT, JobKind, OWN_COMMIT};
 use super::thread::{NOTHING_WRITTEN, WriterThread};
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, Result, closed};
 use crate::platform::environment;
-use crate::storage::{SpaceReplica, lock};
+use crate::storage::SpaceReplica;
 use crate::tombstone::{self, Source};
 
 /// Maximum number of queued non-blocking writes.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use consilience::Pattern;
+use consilience::{Pattern, lock};
 
 use super::edit::{Edit, Inherited};
 use super::resolve::Resolution;
@@ -11,7 +11,6 @@ use crate::facts::Memory;
 use crate::graph::pattern::{entity_name, text};
 use crate::graph::record::{Place, REMOTE_SELECTOR, Record, current_records, hash};
 use crate::graph::workspace::{Workspace, entity_key};
-use crate::support::sync::lock;
 
 impl Memory {
     /// Makes later statements record the project of the repository that contains `directory`, so

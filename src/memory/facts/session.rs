@@ -6,7 +6,7 @@
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use consilience::{Pattern, Space, Store};
+use consilience::{Pattern, Space, Store, lock};
 use itertools::Itertools;
 use jiff::Timestamp;
 
@@ -16,7 +16,6 @@ use crate::graph::pattern::{SESSION_SUFFIX_LEN, parse_episode_id};
 use crate::graph::pins::Pins;
 use crate::graph::provenance::current_episodes;
 use crate::graph::record::{CORRECTION, Place, Record, current_places, current_records};
-use crate::support::sync::lock;
 
 /// One conversation of an assistant, one command or one import.
 pub struct Session {

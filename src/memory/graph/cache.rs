@@ -2,11 +2,10 @@
 
 use std::sync::{Arc, Mutex};
 
-use consilience::{Cursor, Space};
+use consilience::{Cursor, Space, lock};
 
 use super::view::GraphView;
 use crate::error::Result;
-use crate::support::sync::lock;
 
 /// The graph of one space, and the last change that it includes.
 #[derive(Default)]

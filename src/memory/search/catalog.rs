@@ -15,14 +15,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use consilience::{Change, Space};
+use consilience::{Change, Space, lock};
 
 pub use self::outline::{EntityOutline, Outline};
 pub use self::table::{
     ContentKey, Entry, Table, content_key, group_by_key, group_entries, read_fact, statement_key,
 };
 use crate::error::Result;
-use crate::support::sync::lock;
 
 /// The table is saved once the next process would have to repeat this many changes, or this much
 /// work, most of which can be skipping the changes of other spaces.

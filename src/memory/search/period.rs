@@ -83,7 +83,7 @@ impl Period {
 
 fn normalize(word: &str) -> String {
     let word = word.trim_matches(|c: char| !c.is_alphanumeric());
-    let word = word.strip_suffix("'s").unwrap_or(word);
+    let word = word.trim_suffix("'s");
     word.to_lowercase()
 }
 

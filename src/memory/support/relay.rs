@@ -9,7 +9,7 @@ use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use std::{process, thread};
 
-use super::sync::lock;
+use consilience::lock;
 
 /// A write that takes this long has stalled.
 const STALL_TIME: Duration = Duration::from_secs(1);

@@ -9,12 +9,10 @@ mod upnp;
 
 use std::fs;
 use std::net::Ipv4Addr;
-use std::path::Path;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread::{self, JoinHandle};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use consilience::Store;
+use consilience::{Problems, Run, Store, Worker};
 
 use self::address_file::AddressFile;
 pub use self::address_file::public_address;
@@ -33,7 +31,9 @@ const PORT_FILE: &str = "router.port";
 
 /// Keeps a port open until this is dropped.
 #[derive(Debug)]
-pub struct OpenPort(Option<(Sender<()>, JoinHandle<()>)>);
+pub struct OpenPort {
+    _worker: Option<Worker>,
+}
 
 /// Asks the router to forward this node's listening port. `report` receives a message for the user
 /// whenever the result changes.
@@ -50,73 +50,89 @@ pub fn open_port(
     });
     let Some(port) = port else {
         report("no port to forward: this node is not listening on a non-loopback IPv4 address");
-        return Ok(OpenPort(None));
+        return Ok(OpenPort { _worker: None });
     };
 
-    let (end, ended) = channel();
-    let address_file = AddressFile::claim(folder)?;
     let port_file = folder.join(PORT_FILE);
-    let run = move || keep_open(port, &address_file, &port_file, &ended, &report);
-    let thread = thread::Builder::new().spawn(run)?;
-    Ok(OpenPort(Some((end, thread))))
-}
-
-/// Requests and renews the mapping until the sender of `ended` is dropped.
-fn keep_open(
-    port: u16,
-    address_file: &AddressFile,
-    port_file: &Path,
-    ended: &Receiver<()>,
-    report: &dyn Fn(&str),
-) {
-    let saved_port = fs::read_to_string(port_file)
+    let saved_port = fs::read_to_string(&port_file)
         .ok()
         .and_then(|text| text.trim().parse().ok());
-    let mut external_port = saved_port.filter(|port| *port != 0).unwrap_or(port);
-    let mut current = None;
-    let mut last_message = String::new();
+    let mut forwarding = Forwarding {
+        port,
+        external_port: saved_port.filter(|port| *port != 0).unwrap_or(port),
+        address_file: AddressFile::claim(folder)?,
+        port_file,
+        current: None,
+    };
 
-    loop {
-        let (message, pause) = match Mapping::request(port, external_port) {
+    let mut messages = Problems::default();
+    // The pause is measured on the wall clock, because the lease also runs while this machine
+    // sleeps.
+    let (mut requested_at, mut pause) = (SystemTime::now(), Duration::ZERO);
+    let worker = Worker::builder(None).with_last_run().start(move |run| {
+        if run == Run::Last {
+            messages.update(forwarding.close(), &report);
+        } else if !requested_at.elapsed().is_ok_and(|elapsed| elapsed < pause) {
+            let message;
+            (message, pause) = forwarding.request();
+            requested_at = SystemTime::now();
+            messages.update([message], &report);
+        }
+        Some(RETRY)
+    })?;
+    Ok(OpenPort {
+        _worker: Some(worker),
+    })
+}
+
+/// The state of the thread.
+struct Forwarding {
+    port: u16,
+    external_port: u16,
+    address_file: AddressFile,
+    port_file: PathBuf,
+    current: Option<Mapping>,
+}
+
+impl Forwarding {
+    /// Requests or renews the mapping. Returns the message for the user, and the pause before the
+    /// next request.
+    fn request(&mut self) -> (String, Duration) {
+        let port = self.port;
+        match Mapping::request(port, self.external_port) {
             Ok(mapping) => {
-                external_port = mapping.external().port();
+                self.external_port = mapping.external().port();
                 // If this fails, the next start may get another external port.
-                let _ = if external_port == port {
-                    fs::remove_file(port_file)
+                let _ = if self.external_port == port {
+                    fs::remove_file(&self.port_file)
                 } else {
-                    consilience::platform::write_store_file(port_file, &external_port.to_string())
+                    let external = self.external_port.to_string();
+                    consilience::platform::write_store_file(&self.port_file, &external)
                 };
-                (publish(current.insert(mapping), address_file), RENEW)
-            }
-            Err(error) => {
-                address_file.clear();
-                if matches!(error, MapError::PortInUse) {
-                    // The port now belongs to another machine, whose mapping must not be removed.
-                    current = None;
-                }
-                let advice = error.advice();
                 (
-                    format!("cannot open port {port} on the router: {error}. {advice}"),
-                    RETRY,
+                    publish(self.current.insert(mapping), &self.address_file),
+                    RENEW,
                 )
             }
-        };
-        if message != last_message {
-            report(&message);
-            last_message = message;
-        }
-        if ends_within(ended, pause) {
-            break;
+            Err(error) => {
+                self.address_file.clear();
+                if matches!(error, MapError::PortInUse) {
+                    // The port now belongs to another machine, whose mapping must not be removed.
+                    self.current = None;
+                }
+                let advice = error.advice();
+                let message = format!("cannot open port {port} on the router: {error}. {advice}");
+                (message, RETRY)
+            }
         }
     }
 
-    address_file.clear();
-    if let Some(mapping) = current
-        && let Err(error) = mapping.remove()
-    {
-        report(&format!(
-            "cannot close port {external_port} on the router: {error}"
-        ));
+    /// Removes the mapping. Returns a message for the user if that fails.
+    fn close(&mut self) -> Option<String> {
+        self.address_file.clear();
+        let error = self.current.take()?.remove().err()?;
+        let port = self.external_port;
+        Some(format!("cannot close port {port} on the router: {error}"))
     }
 }
 
@@ -136,27 +152,4 @@ fn publish(mapping: &Mapping, address_file: &AddressFile) -> String {
         return format!("{message}. The router supports only permanent mappings, so {caveat}");
     }
     message
-}
-
-/// Waits for `pause`, and returns early with `true` on shutdown.
-///
-/// The pause is measured on the wall clock, because the lease also runs while this machine sleeps.
-fn ends_within(ended: &Receiver<()>, pause: Duration) -> bool {
-    let start = SystemTime::now();
-    while start.elapsed().is_ok_and(|elapsed| elapsed < pause) {
-        if ended.recv_timeout(RETRY) != Err(RecvTimeoutError::Timeout) {
-            return true;
-        }
-    }
-    false
-}
-
-impl Drop for OpenPort {
-    fn drop(&mut self) {
-        if let Some((end, thread)) = self.0.take() {
-            // Dropping the sender tells the thread to stop.
-            drop(end);
-            drop(thread.join());
-        }
-    }
 }

@@ -12,11 +12,10 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use std::{process, thread};
 
-use consilience::{ErrorKind, Store};
+use consilience::{ErrorKind, Store, lock};
 use consilience_memory::home::{Home, RunOptions};
 use consilience_memory::mcp::ClientMemories;
 use consilience_memory::sharing::SharedMemories;
-use consilience_memory::support::sync::lock;
 use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::{preview, quoted};
 use consilience_memory::{Import, ImportLedger, Imported, Memory, Outcome, Retraction};

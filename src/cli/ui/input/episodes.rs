@@ -51,7 +51,7 @@ impl Braces {
 
 /// Returns the id in a text such as `{id}`, which has nothing else of a list.
 fn in_braces(text: &str) -> Option<&str> {
-    let id = text.strip_prefix('{')?.strip_suffix('}')?;
+    let id = text.strip_circumfix('{', '}')?;
     let is_plain = !id.trim().is_empty() && !id.contains(['{', '}', ',', ';', '\n', '"', '\'']);
     is_plain.then_some(id)
 }

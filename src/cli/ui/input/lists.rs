@@ -115,7 +115,7 @@ fn split(text: &str, brackets: (char, char)) -> Result<Option<Vec<Item>>, Proble
         (item, rest) = next_item(rest, brackets)?;
         items.push(item);
         rest = rest.trim_start();
-        rest = rest.strip_prefix(',').unwrap_or(rest).trim_start();
+        rest = rest.trim_prefix(',').trim_start();
     }
     Ok((rest.len() == 1).then_some(items))
 }

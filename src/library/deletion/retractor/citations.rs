@@ -7,8 +7,8 @@ use consilience_crdt::model::{PatternId, SpaceName};
 
 use super::Retractor;
 use super::space_erasure::own_actors;
+use crate::error::Result;
 use crate::tombstone::space_of;
-use crate::writer::Result;
 
 impl Retractor {
     /// Returns the patterns in which deletions have retracted such episodes since the last call.

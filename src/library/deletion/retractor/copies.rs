@@ -15,8 +15,9 @@ use crdts::CvRDT;
 use super::sentinels::Sentinels;
 use crate::deletion::continuations::StoredSeries;
 use crate::erasure::REMOVAL_BATCH;
+use crate::error::{Error, ErrorKind, Result};
 use crate::tombstone::{EngineCopy, Erased, has_engine_writes, is_sentinel};
-use crate::writer::{Cursor, Error, ErrorKind, Result, SpaceReplica, Writer};
+use crate::writer::{Cursor, SpaceReplica, Writer};
 
 #[derive(Default)]
 pub struct Copies {

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use consilience_crdt::model::{Part, Pattern, PatternId};
 
 use crate::deletion::continuations::StoredSeries;
+use crate::error::{ErrorKind, Result};
 use crate::storage::Detail;
 use crate::tombstone::Erased;
-use crate::writer::{Cursor, ErrorKind, Result, Writer};
+use crate::writer::{Cursor, Writer};
 
 #[derive(Default)]
 pub struct Emptied {

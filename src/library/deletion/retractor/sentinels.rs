@@ -6,8 +6,10 @@ use std::sync::{Arc, Mutex};
 use consilience_crdt::model::{PatternId, SpaceName};
 use consilience_crdt::replica::Position;
 
+use crate::concurrency::lock;
+use crate::error::Result;
 use crate::tombstone::{Erased, ErasedHeader, Salt, Sentinel, holds_digests};
-use crate::writer::{Cursor, Result, Writer, lock};
+use crate::writer::{Cursor, Writer};
 
 pub struct Sentinels {
     /// The tombstone space, which may not exist.

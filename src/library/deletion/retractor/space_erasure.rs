@@ -24,9 +24,10 @@ use serde::{Deserialize, Serialize};
 
 use super::sentinels::Sentinels;
 use crate::erasure::{self, ALL_PATTERNS, Erasure, REMOVAL_BATCH};
+use crate::error::Result;
 use crate::keys::Keyring;
 use crate::platform::environment;
-use crate::writer::{ReadMode, Result, Writer, milliseconds};
+use crate::writer::{ReadMode, Writer, milliseconds};
 
 /// How many actors a node records, those with the most events first. An erasure need only have seen
 /// one of them.

@@ -8,9 +8,9 @@ use std::time::Duration;
 use consilience_crdt::model::{EpisodeId, PatternId};
 
 use super::Tenant;
+use crate::error::{Error, ErrorKind, ErrorReason, Result};
 use crate::process::{ErasedNode, NetworkCall};
 use crate::store::Space;
-use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
 /// Whom the trash names as the author of a removal.
 const REMOVED_BY: &str = "the server";

@@ -8,7 +8,7 @@ use fastrand::Rng;
 use super::ids::CallId;
 use super::output::{Action, Job, Output, Response};
 use super::time::Now;
-use crate::writer::Result;
+use crate::error::Result;
 
 /// A mechanism that tests can disable, to show that the simulator notices its absence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

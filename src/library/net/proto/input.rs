@@ -14,8 +14,9 @@ use super::membership::ticket::Ticket;
 use super::sync::offer::ReceivedOffer;
 use super::sync::progress::Comparison;
 use super::wire::{ControlMessage, Hello};
+use crate::error::Result;
 use crate::process::{Admission, Arrivals, Decision, Traffic};
-use crate::writer::{ReplicaCheck, Result, SpaceVersions};
+use crate::writer::{ReplicaCheck, SpaceVersions};
 
 /// An event for [`State::handle`](super::State::handle).
 #[allow(missing_docs, reason = "the variants describe their fields")]

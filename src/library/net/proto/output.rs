@@ -14,8 +14,9 @@ use super::saved::Saved;
 use super::sync::offer::OfferUpdate;
 use super::sync::topics::Subscription;
 use super::wire::ControlMessage;
+use crate::error::Result;
 use crate::process::{Decision, ErasedNode, Joined, Synced};
-use crate::writer::{Result, SpaceVersions};
+use crate::writer::SpaceVersions;
 
 /// An effect of an input. The driver performs outputs in order.
 #[derive(Debug)]

@@ -27,11 +27,12 @@ use super::placement::replicas;
 use super::sync::barrier::Reach;
 use super::time::Now;
 use super::wire::{ControlMessage, INFO_ADDRESSES_MAX};
+use crate::error::Result;
 use crate::process::{
     ConfiguredPeer, PeerStatus, PlacementChanges, PlacementCursor, ReplacedPeer, SpacePlacement,
 };
 use crate::tombstone;
-use crate::writer::{ReplicaCheck, Result, milliseconds};
+use crate::writer::{ReplicaCheck, milliseconds};
 
 /// The interval between two [`Input::Tick`]s, which is the resolution of all timeouts.
 pub const TICK: Duration = Duration::from_millis(100);

@@ -14,8 +14,8 @@ use super::{
     OfferReceiver, Output, PullResult, Pulled, Saved, Setup, SpaceState, State, StoredSpaces, TICK,
     Ticket,
 };
+use crate::error::{Error, ErrorKind};
 use crate::process::{Admission, PeerState, PeerStatus, Traffic};
-use crate::writer::{Error, ErrorKind};
 
 const OWN_KEY: ClusterKey = ClusterKey([1; 32]);
 const OTHER_KEY: ClusterKey = ClusterKey([2; 32]);

@@ -46,7 +46,7 @@ pub const INFOS_MAX: usize = 64;
 pub const SET_KEYS_MAX: usize = 2048;
 
 /// Fails if a zone name is too long.
-pub fn check_zone(zone: &str) -> crate::writer::Result<()> {
+pub fn check_zone(zone: &str) -> crate::error::Result<()> {
     let length = zone.len();
     if length > ZONE_MAX {
         return Err(invalid(format!(

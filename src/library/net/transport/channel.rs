@@ -26,7 +26,7 @@ use super::tap::activity::Activity;
 use super::trace::UnreportedArrivals;
 use crate::net::proto::backoff::back_off;
 use crate::net::proto::{Input, Offered};
-use crate::writer::{self, Replicas, SpaceReplica, Writer};
+use crate::writer::{Replicas, SpaceReplica, Writer};
 
 /// The time that a peer has to send or accept a frame, or to start a response. A frame holds up to
 /// 256 KiB, so a connection must sustain 9 KB/s.
@@ -65,8 +65,8 @@ impl From<codec::Malformed> for Fault {
     }
 }
 
-impl From<writer::Error> for Fault {
-    fn from(error: writer::Error) -> Self {
+impl From<crate::error::Error> for Fault {
+    fn from(error: crate::error::Error) -> Self {
         Self::Store(error.to_string())
     }
 }
@@ -77,7 +77,7 @@ impl From<replica::Error> for Fault {
             replica::Error::Malformed(_) | replica::Error::Unexpected(_) => {
                 Self::Peer(error.to_string())
             }
-            error => writer::Error::from(error).into(),
+            error => crate::error::Error::from(error).into(),
         }
     }
 }

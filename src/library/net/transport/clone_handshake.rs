@@ -23,10 +23,11 @@ use tokio::sync::oneshot;
 
 use super::channel::{Fault, Shared, receive_frame, send, sleep_after_failures};
 use super::event::{Event, EventSender, Handshake, Separation, Socket};
+use crate::concurrency::lock;
 use crate::net::proto::membership::clone_detection::{Greeter, Greeting, Role};
 use crate::net::proto::wire::peer_id_as_text;
 use crate::net::proto::{Counterpart, Encounter};
-use crate::writer::{Own, lock, milliseconds};
+use crate::writer::{Own, milliseconds};
 
 pub const PROTOCOL: StreamProtocol = StreamProtocol::new("/consilience/copy/1");
 /// The time allowed for each message. The other end may first have to read all its patterns.

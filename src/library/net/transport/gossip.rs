@@ -28,11 +28,12 @@ use self::message::{Message, Payload, decode, take_space, with_space};
 use super::channel::Shared;
 use super::event::Event as TransportEvent;
 use super::swarm::{GOSSIP_MESSAGE_MAX as MESSAGE_MAX, Gossipsub};
+use crate::concurrency::lock;
 use crate::net::proto::{
     ClusterKey, Input, PullResult, Pulled, State, Subscription, Topic, TopicSet,
 };
 use crate::process::Arrivals;
-use crate::writer::{Commit, SpaceReplica, lock};
+use crate::writer::{Commit, SpaceReplica};
 
 /// The bytes reserved for the encoding around the events of a message.
 const ENVELOPE_LENGTH: usize = 16;

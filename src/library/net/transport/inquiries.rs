@@ -10,9 +10,9 @@ use consilience_crdt::model::{Digest, SpaceName};
 use consilience_crdt::replica::LossId;
 
 use super::channel::{Channel, FRAME_TIMEOUT, Fault, Shared};
+use crate::concurrency::unblock;
 use crate::directory::Heard;
 use crate::net::proto::wire::{BATCH_SPACES_MAX, Holding, SoughtSpace, StreamMessage};
-use crate::pool::unblock;
 use crate::writer::unknown_spaces;
 
 /// The most actors in one inquiry, which then takes less than a megabyte.

@@ -9,11 +9,12 @@ use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, Swarm, TransportError};
 
 use super::swarm::Behaviour;
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, Result};
 use crate::net::error::{invalid, root_cause};
 use crate::net::proto::Input;
 use crate::net::proto::links::address::{alternate_families, ip_and_port, is_local, remember, tcp};
 use crate::platform::interface_ips;
-use crate::writer::{Error, ErrorKind, Result, lock};
 
 /// The port that an ordinary store tries first.
 pub const DEFAULT_PORT: u16 = 4747;

@@ -11,10 +11,10 @@ use libp2p::Multiaddr;
 use libp2p::core::ConnectedPoint;
 
 use super::tap::{Direction, IoPoll, Tap};
+use crate::concurrency::lock;
 use crate::net::proto::ClusterKey;
 use crate::net::proto::links::address::without_peer;
 use crate::process::Traffic;
-use crate::writer::lock;
 
 /// The traffic of one connection so far.
 pub struct Counter {

@@ -33,6 +33,7 @@ use super::inquiries;
 use super::sync::PROTOCOL;
 use super::tap::Tapped;
 use super::tap::activity::Activity;
+use crate::concurrency::unblock;
 use crate::directory::{Heard, Source};
 use crate::net::proto::backoff::back_off;
 use crate::net::proto::wire::{
@@ -40,7 +41,6 @@ use crate::net::proto::wire::{
     response_size,
 };
 use crate::net::proto::{Input, OfferSender, Offered, Polled, PullResult, Tracker};
-use crate::pool::unblock;
 use crate::process::Arrivals;
 use crate::writer::Replicas;
 

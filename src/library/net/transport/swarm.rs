@@ -44,11 +44,12 @@ use super::meter::{Counter, Meter};
 use super::muxer::Upgrade;
 use super::sync::AGENT;
 use super::tap::Tapped;
+use crate::concurrency::lock;
+use crate::error::Result;
 use crate::net::error::cannot_start;
 use crate::net::proto::links::address::ADDRESSES_MAX;
 use crate::net::proto::{ClusterKey, Keys, SUBSCRIBED_MAX, TopicSet};
 use crate::net::settings::Settings;
-use crate::writer::{Result, lock};
 
 /// The most established connections. An idle one takes about 100 KB, and a busy one up to 16 MiB
 /// (see `muxer.rs`).

@@ -12,9 +12,9 @@ use consilience_crdt::replica::{Client, Next, Outcome};
 use libp2p::PeerId;
 use tracing::{Span, debug, debug_span};
 
+use crate::concurrency::lock;
 use crate::net::proto::Input;
 use crate::process::Arrivals;
-use crate::writer::lock;
 
 /// The arrivals that the state machine has yet to learn of. The writer thread adds them here,
 /// because it cannot wait for room in a queue.

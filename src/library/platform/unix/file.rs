@@ -1,12 +1,12 @@
 //! Files and locks on Linux and macOS.
 
-use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};
+use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use rustix::fs::{CWD, FlockOperation, Mode, OFlags, flock, fsync, openat, statvfs};
+use rustix::fs::{CWD, Mode, OFlags, fsync, openat, statvfs};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{Resource, getrlimit};
 
@@ -164,21 +164,20 @@ pub fn is_unsupported(error: &io::Error) -> bool {
 
 /// Takes a lock without waiting. Returns `false` if a conflicting lock is held.
 pub fn try_lock(file: &File, lock: Lock) -> io::Result<bool> {
-    let operation = match lock {
-        Lock::Shared => FlockOperation::NonBlockingLockShared,
-        Lock::Exclusive => FlockOperation::NonBlockingLockExclusive,
+    let result = match lock {
+        Lock::Shared => file.try_lock_shared(),
+        Lock::Exclusive => file.try_lock(),
     };
-    match flock(file, operation) {
-        Ok(()) => Ok(true),
-        Err(Errno::WOULDBLOCK) => Ok(false),
-        Err(error) => Err(error.into()),
+    match result {
+        Err(TryLockError::WouldBlock) => Ok(false),
+        result => Ok(result.map(|()| true)?),
     }
 }
 
 /// Releases a lock at once, even if a child process has inherited the file.
 pub fn unlock(file: &File) {
     // After an error, the lock ends when the file is closed.
-    let _ = flock(file, FlockOperation::Unlock);
+    let _ = file.unlock();
 }
 
 /// Identifies an open file.

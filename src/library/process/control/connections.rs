@@ -10,8 +10,9 @@ use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, Result};
 use crate::platform::{Stream, open_files_max};
-use crate::writer::{Error, ErrorKind, Result, lock};
 
 const CALLS_MAX: usize = 64;
 /// Each waiting watcher occupies a thread, so further ones poll.

@@ -13,8 +13,8 @@ use serde_json::{Map, Value, json};
 
 use super::unique_keys::UniqueKeys;
 use super::{Bounds, Condition, Filter, Operator, Tree, convert_bounds, invalid, too_deep};
+use crate::error::{Error, Result};
 use crate::search::index::fields::Field;
-use crate::writer::{Error, Result};
 
 /// The longest text that is parsed. It leaves room for escapes and whitespace.
 const TEXT_MAX: usize = 8 * Filter::SIZE_MAX;

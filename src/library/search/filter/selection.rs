@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Filter;
 use super::candidates::positions;
+use crate::error::Result;
 use crate::search::index::SearchIndex;
-use crate::writer::Result;
 
 /// The patterns that a query may return. Part of a `Call`, so the encoding must not change.
 #[derive(Clone, Debug, Serialize, Deserialize)]

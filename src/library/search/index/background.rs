@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use consilience_crdt::model::SpaceName;
@@ -13,6 +12,7 @@ use consilience_crdt::replica::Position;
 
 use super::indexes::Indexes;
 use super::update::Occasion;
+use crate::concurrency::Worker;
 use crate::writer::{JournalCursor, Writer};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,12 +26,6 @@ const IDLE_TIME: Duration = Duration::from_secs(10);
 /// The pause after an error, because each attempt may read the whole space.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 
-/// A handle to the thread. Dropping it cancels the running update and joins the thread.
-pub struct Background {
-    stop: Arc<AtomicBool>,
-    thread: Option<JoinHandle<()>>,
-}
-
 /// What earlier polls have seen of a space.
 struct Activity {
     /// The log position after its last change.
@@ -40,31 +34,16 @@ struct Activity {
     failed_at: Option<Instant>,
 }
 
-impl Background {
-    pub fn start(writer: Writer, indexes: Arc<Indexes>) -> io::Result<Self> {
-        let stop = Arc::<AtomicBool>::default();
-        let thread = thread::Builder::new()
-            .name("consilience-index".into())
-            .spawn({
-                let stop = stop.clone();
-                move || run(&writer, &indexes, &stop)
-            })?;
-        Ok(Self {
-            stop,
-            thread: Some(thread),
-        })
-    }
-}
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        if let Some(thread) = self.thread.take() {
-            thread.thread().unpark();
-            // A panic of the thread has already been reported.
-            let _ = thread.join();
-        }
-    }
+/// Starts the thread. Dropping the worker cancels the running update.
+pub fn start(writer: Writer, indexes: Arc<Indexes>) -> io::Result<Worker> {
+    let stop = Arc::<AtomicBool>::default();
+    let builder = Worker::builder("consilience-index").cancelling(stop.clone());
+    let mut activities = BTreeMap::new();
+    let mut cursor = JournalCursor::default();
+    builder.start(move |_| {
+        poll(&writer, &indexes, &stop, &mut activities, &mut cursor);
+        Some(POLL_INTERVAL)
+    })
 }
 
 impl Activity {
@@ -94,38 +73,39 @@ impl Activity {
     }
 }
 
-fn run(writer: &Writer, indexes: &Indexes, stop: &AtomicBool) {
-    let mut activities = BTreeMap::<SpaceName, Activity>::new();
-    let mut cursor = JournalCursor::default();
-    while !stop.load(Ordering::Relaxed) {
-        let mut new = Vec::new();
-        for space in writer.changed_spaces(&mut cursor) {
-            match writer.space(&space) {
-                Some(view) if view.patterns >= PATTERNS_MIN && !space.is_local() => {
-                    new.push((space, Activity::new(view.unchanged_since)));
-                }
-                _ => drop(activities.remove(&space)),
+fn poll(
+    writer: &Writer,
+    indexes: &Indexes,
+    stop: &AtomicBool,
+    activities: &mut BTreeMap<SpaceName, Activity>,
+    cursor: &mut JournalCursor,
+) {
+    let mut new = Vec::new();
+    for space in writer.changed_spaces(cursor) {
+        match writer.space(&space) {
+            Some(view) if view.patterns >= PATTERNS_MIN && !space.is_local() => {
+                new.push((space, Activity::new(view.unchanged_since)));
             }
+            _ => drop(activities.remove(&space)),
         }
+    }
 
-        for (space, activity) in &mut activities {
-            let is_being_dropped = writer.generation(space).is_err();
-            let Some(view) = writer.space(space).filter(|_| !is_being_dropped) else {
-                continue;
-            };
-            if let Some(occasion) = activity.poll(view.unchanged_since)
-                && !stop.load(Ordering::Relaxed)
-                && let Err(error) = indexes.prepare(space, occasion, stop)
-            {
-                // The next search reports the error, if it persists.
-                tracing::debug!(%error, %space, "cannot update the search index");
-                activity.failed_at = Some(Instant::now());
-            }
+    for (space, activity) in &mut *activities {
+        let is_being_dropped = writer.generation(space).is_err();
+        let Some(view) = writer.space(space).filter(|_| !is_being_dropped) else {
+            continue;
+        };
+        if let Some(occasion) = activity.poll(view.unchanged_since)
+            && !stop.load(Ordering::Relaxed)
+            && let Err(error) = indexes.prepare(space, occasion, stop)
+        {
+            // The next search reports the error, if it persists.
+            tracing::debug!(%error, %space, "cannot update the search index");
+            activity.failed_at = Some(Instant::now());
         }
-        // The first poll cannot tell whether a bulk write is in progress.
-        for (space, activity) in new {
-            activities.entry(space).or_insert(activity);
-        }
-        thread::park_timeout(POLL_INTERVAL);
+    }
+    // The first poll cannot tell whether a bulk write is in progress.
+    for (space, activity) in new {
+        activities.entry(space).or_insert(activity);
     }
 }

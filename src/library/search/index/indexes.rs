@@ -16,8 +16,10 @@ use super::SearchIndex;
 use super::files::{delete_cache, delete_index};
 use super::slots::{Slot, Slots};
 use super::update::{Occasion, Update, end_of};
+use crate::concurrency::lock;
+use crate::error::{ErrorKind, Result};
 use crate::storage::search_index_path;
-use crate::writer::{Cursor, ErrorKind, Result, Writer, lock};
+use crate::writer::{Cursor, Writer};
 
 /// The search indexes of all spaces of a store.
 pub struct Indexes {

@@ -11,9 +11,10 @@ use consilience_crdt::model::codec::key;
 use consilience_crdt::model::{Key, PatternId, SpaceName};
 
 use super::document::Document;
+use crate::error::Result;
 use crate::search::threads::flatten_in_parallel;
 use crate::storage::Detail;
-use crate::writer::{Result, Writer};
+use crate::writer::Writer;
 
 /// The number of batches in the job of one thread. A range of keys ends in the middle of a page,
 /// whose rest is read in vain, so smaller jobs waste time. Larger ones need more memory.

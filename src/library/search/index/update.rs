@@ -14,8 +14,9 @@ use super::files::delete_index;
 use super::runs::{Runs, Sorter};
 use super::scan::{Batch, read_all, read_by_id};
 use super::{SearchIndex, Unsaved};
+use crate::error::Result;
 use crate::storage::{SortedWriter, search_index_path};
-use crate::writer::{Cursor, Result, Writer};
+use crate::writer::{Cursor, Writer};
 
 /// The memory limit for unsaved rows, in bytes. Unit tests use a small one, so that they spill.
 const MEMORY_MAX: usize = if cfg!(test) { 1 << 18 } else { 16 << 20 };

@@ -10,8 +10,8 @@ use consilience_crdt::replica::Position;
 use crdts::CvRDT;
 
 use super::Disk;
+use crate::concurrency::lock;
 use crate::storage::index::rows::{COMPACTED_DROPS, REWRITE, RewriteCursor, damaged};
-use crate::storage::sharing::lock;
 use crate::storage::starts::read_start_records;
 
 /// A file grows to at least this multiple of its start records, however many spaces and actors

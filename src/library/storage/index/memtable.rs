@@ -23,7 +23,8 @@ use std::time::{Duration, Instant};
 use super::packed::PackedRows;
 use super::rows::is_of_episodes;
 use super::{Batch, Index, Visit, can_coalesce, next_page_rows, scan_with_changes};
-use crate::storage::sharing::{copy_error, lock};
+use crate::concurrency::lock;
+use crate::storage::sharing::copy_error;
 
 /// A batch with at least this many rows starts buffering. One message of a pull has about 80
 /// embeddings of 768 dimensions.

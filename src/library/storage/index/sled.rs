@@ -34,8 +34,8 @@ use self::successor::Successor;
 use super::checkpoint::Checkpoint;
 use super::directory::{self, generation_of, generation_path, is_cache, is_temporary};
 use super::{Batch, Index, MemoryIndex, Visit};
+use crate::concurrency::lock;
 use crate::platform;
-use crate::storage::sharing::lock;
 use crate::storage::upgrade;
 
 /// How often a renewal checks whether the old generation is still being read.

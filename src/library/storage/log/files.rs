@@ -19,9 +19,9 @@ use tempfile::SpooledTempFile;
 
 use super::segments::Segments;
 use super::set_aside::StrayFiles;
+use crate::concurrency::lock;
 use crate::platform::environment::{self, Limit};
 use crate::platform::{self, Visibility};
-use crate::storage::sharing::lock;
 
 /// The log rotates to a new file once the current one exceeds this size in bytes.
 pub const FILE_MAX: u64 = 8 * 1024 * 1024;

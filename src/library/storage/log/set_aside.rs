@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use crate::concurrency::lock;
 use crate::platform;
-use crate::storage::sharing::lock;
 
 /// The stray files of one log: see `storage/strays.rs`.
 pub struct StrayFiles {

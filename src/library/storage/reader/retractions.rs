@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use consilience_crdt::model::{Actor, PatternId};
 
-use crate::storage::sharing::lock;
+use crate::concurrency::lock;
 
 /// For each space number, the patterns with the engine actors that have lost episodes there.
 #[derive(Default)]

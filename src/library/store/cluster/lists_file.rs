@@ -10,8 +10,8 @@ use std::path::Path;
 use consilience_crdt::model::codec::{digest, with_encoding};
 
 use crate::directory::PrivateFile;
+use crate::error::Result;
 use crate::spaces::{SavedSpaces, SpaceLists};
-use crate::writer::Result;
 
 const NAMES: [&str; 2] = ["lists.json", "lists-copy.json"];
 const REMEDY: &str = "delete it, and the node restores it from its copy";

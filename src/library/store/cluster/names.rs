@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use consilience_crdt::model::Pattern;
 
 use super::Cluster;
+use crate::error::{ErrorKind, Result};
 use crate::platform::host_name;
 use crate::store::observation::Observation;
-use crate::writer::{ErrorKind, Result};
 
 const PREFIX: &str = "node/";
 

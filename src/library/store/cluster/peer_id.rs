@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::writer::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Result};
 
 /// The multihash code of an id that contains the public key itself, and the longest such key.
 const IDENTITY: u8 = 0;

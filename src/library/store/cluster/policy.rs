@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use consilience_crdt::model::SpaceName;
 
+use crate::error::{ErrorReason, Result};
 use crate::spaces::{Channel, SortedSpaces, SpaceLists, Withheld};
 use crate::store::handle::Store;
-use crate::writer::{ErrorReason, Result};
 
 type Filter = dyn Fn(&SpaceName) -> bool + Send + Sync + UnwindSafe + RefUnwindSafe;
 

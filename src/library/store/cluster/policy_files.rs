@@ -7,9 +7,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::directory::PrivateFile;
+use crate::error::Result;
 use crate::process::Admission;
 use crate::spaces::SavedSpaces;
-use crate::writer::Result;
 
 /// The spaces that the node shares, and the peers that may have them.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]

@@ -18,7 +18,7 @@ use crdts::CmRDT;
 
 use super::record::{Event, Pattern, read_description};
 use super::rows::{Rows, checksum};
-use crate::writer::Result;
+use crate::error::Result;
 
 /// The maximum number of events per actor in a dump.
 const EVENTS_MAX: u64 = 1 << 20;

@@ -4,8 +4,8 @@
 use consilience_crdt::model::SpaceName;
 
 use super::Store;
+use crate::error::{ErrorReason, Result};
 use crate::process::Call;
-use crate::writer::{ErrorReason, Result};
 
 impl Store {
     /// Returns a number that changes when the space is dropped and added again. Fails if the space

@@ -8,9 +8,10 @@
 use std::path::PathBuf;
 
 use super::Store;
+use crate::concurrency::lock;
 use crate::directory::PrivateFile;
+use crate::error::{ErrorKind, Result};
 use crate::process::NetworkCall;
-use crate::writer::{ErrorKind, Result, lock};
 
 const STANDALONE: &str = "standalone";
 

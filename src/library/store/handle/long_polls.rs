@@ -10,7 +10,8 @@ use std::sync::Mutex;
 use consilience_crdt::model::SpaceName;
 use event_listener::{Event, EventListener};
 
-use crate::writer::{Cursor, lock};
+use crate::concurrency::lock;
+use crate::writer::Cursor;
 
 #[derive(Default)]
 pub struct LongPolls(Mutex<BTreeMap<SpaceName, LongPoll>>);

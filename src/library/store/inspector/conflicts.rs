@@ -4,7 +4,7 @@ use consilience_crdt::model::PatternId;
 
 use super::Inspector;
 use super::groups::by_evidence;
-use crate::writer::Result;
+use crate::error::Result;
 
 /// A disagreement that an application or user should review.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -11,8 +11,8 @@ use consilience_crdt::model::{Pattern, PatternId, Summary};
 
 use super::Inspector;
 use crate::beliefs::EmbeddingMatrix;
+use crate::error::{Error, ErrorKind, Result};
 use crate::similarity::quantize;
-use crate::writer::{Error, ErrorKind, Result};
 
 /// The fixed-point scale of stored confidences, 2^30.
 const FIXED_POINT_SCALE: f64 = 1_073_741_824.0;

@@ -8,9 +8,9 @@ use itertools::Itertools;
 
 use super::Inspector;
 use crate::erasure::{ALL_PATTERNS, Erasure};
+use crate::error::{Error, ErrorKind, Result};
 use crate::process::Call;
 use crate::store::space::ids::normalize;
-use crate::writer::{Error, ErrorKind, Result};
 
 /// The most ids that an error lists.
 const LISTED_MAX: usize = 10;

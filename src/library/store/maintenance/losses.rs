@@ -10,9 +10,10 @@ use serde::Deserialize;
 
 use super::Maintenance;
 use crate::directory::{Heard, PrivateFile, Source};
+use crate::error::{Error, ErrorKind, Result};
 use crate::keys::PEERS;
 use crate::process::{Call, Decision};
-use crate::writer::{Error, ErrorKind, Loss, Result, unknown_spaces};
+use crate::writer::{Loss, unknown_spaces};
 
 /// What a store has lost, and whom it has asked for it since.
 pub struct Losses {

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use consilience_crdt::model::ReplicaId;
 
+use crate::error::{Error, ErrorKind, Result};
 use crate::process::Call;
 use crate::store::handle::Store;
 use crate::store::space::Space;
-use crate::writer::{Error, ErrorKind, Result};
 
 /// The number of patterns per write. Other writers wait for at most one batch.
 const BATCH_SIZE: usize = 256;

@@ -6,9 +6,9 @@ use consilience_crdt::model::codec::content_digest;
 use consilience_crdt::model::{Content, Digest, Embedding, EpisodeId, Pattern, PatternId};
 
 use crate::beliefs::{BeliefSummaries, BeliefSummary, Member, cited};
+use crate::error::Result;
 use crate::search::{SearchHit, TextMatch};
 use crate::store::space::Space;
-use crate::writer::Result;
 
 /// Whether a belief may be a result.
 pub type Keep<'a> = &'a dyn Fn(&BeliefSummary) -> bool;

@@ -9,7 +9,7 @@ use consilience_crdt::model::PatternId;
 use unicode_normalization::{UnicodeNormalization, is_nfc};
 
 use super::Space;
-use crate::writer::{ErrorKind, Result};
+use crate::error::{ErrorKind, Result};
 
 impl Space {
     /// Parses an id, and returns the id under which its pattern is stored.

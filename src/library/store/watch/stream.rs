@@ -15,11 +15,12 @@ use event_listener::EventListener;
 use futures_core::{FusedStream, Stream};
 
 use super::{Change, Watch, changes_call, long_poll};
-use crate::pool::{next_tick, unblock};
+use crate::concurrency::{next_tick, unblock};
+use crate::error::Result;
 use crate::process::WeakHolder;
 use crate::store::handle::long_polls::LongPolls;
 use crate::store::space::Space;
-use crate::writer::{Cursor, Result};
+use crate::writer::Cursor;
 
 /// The timeout of one long poll, after which its thread checks whether any stream still waits.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(1);

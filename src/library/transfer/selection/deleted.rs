@@ -10,11 +10,11 @@ use itertools::Itertools;
 
 use super::{Dumps, LoadMode, Unit, share_actors};
 use crate::erasure::Erasure;
+use crate::error::Result;
 use crate::process::Call;
 use crate::tombstone::{ErasedHeader, Extent, Marks, is_sentinel, space_of};
 use crate::transfer::erased::{ErasedSince, readable};
 use crate::transfer::parse::Dump;
-use crate::writer::Result;
 
 impl Dumps<'_> {
     /// The erasure requests that are in force.

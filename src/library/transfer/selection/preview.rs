@@ -7,10 +7,10 @@ use consilience_crdt::model::{EpisodeId, Pattern};
 use serde_json::Value;
 
 use super::{Dumps, LoadMode, Unit};
+use crate::error::{Error, ErrorKind, Result};
 use crate::store::Space;
 use crate::transfer::erased::has_trace;
 use crate::transfer::lines::{Form, PatternLine};
-use crate::writer::{Error, ErrorKind, Result};
 
 impl Dumps<'_> {
     /// Calls `visit` with the line of each pattern and tombstone that has an event which its

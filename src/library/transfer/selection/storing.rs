@@ -8,13 +8,13 @@ use consilience_crdt::model::PatternId;
 use consilience_crdt::replica::Stored;
 
 use super::{Dumps, LoadMode, Unit, share_actors};
+use crate::error::{Error, ErrorKind, Result};
 use crate::process::Call;
 use crate::store::Store;
 use crate::tombstone::{BY_MEANING, ErasedHeader, Threshold, Tombstones};
 use crate::transfer::Loaded;
 use crate::transfer::clones::separate_from;
 use crate::transfer::erased::{has_trace, readable};
-use crate::writer::{Error, ErrorKind, Result};
 
 /// How one unit is stored.
 #[derive(Clone, Copy)]

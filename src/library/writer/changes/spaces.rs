@@ -5,7 +5,7 @@ use std::sync::{Arc, MutexGuard, Weak};
 use consilience_crdt::model::SpaceName;
 
 use super::journal::Journal;
-use crate::storage::lock;
+use crate::concurrency::lock;
 use crate::writer::handle::Writer;
 use crate::writer::shared::Shared;
 

@@ -14,8 +14,9 @@ use consilience_crdt::replica::{Position, Replica};
 use tracing::Span;
 
 use super::state::{Origin, Retry};
-use crate::storage::{delete_outdated_search_indexes, lock};
-use crate::writer::error::{ErrorReason, Result};
+use crate::concurrency::lock;
+use crate::error::{ErrorReason, Result};
+use crate::storage::delete_outdated_search_indexes;
 use crate::writer::thread::WriterThread;
 
 /// The files by which the log may exceed twice its live size.

@@ -15,8 +15,9 @@ use consilience_crdt::replica::{Position, Replica, Rewrite};
 use tracing::Span;
 
 use super::state::{Origin, Pass, Pending, Stage};
-use crate::storage::{FILE_MAX, RewriteCursor, SpaceReplica, lock};
-use crate::writer::error::{Error, ErrorKind, ErrorReason, Result};
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, ErrorReason, Result};
+use crate::storage::{FILE_MAX, RewriteCursor, SpaceReplica};
 use crate::writer::thread::{NOTHING_WRITTEN, WriterThread};
 
 /// A step ends after this many patterns, or this share of a log file. Copying either takes a few

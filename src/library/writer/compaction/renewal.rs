@@ -18,9 +18,10 @@ use std::time::{Duration, Instant};
 use consilience_crdt::model::SpaceName;
 use consilience_crdt::replica::{Position, Replica};
 
+use crate::concurrency::lock;
+use crate::error::Result;
 use crate::platform::environment::{Limit, lowered};
-use crate::storage::{Index, SledIndex, cache_directory, lock};
-use crate::writer::error::Result;
+use crate::storage::{Index, SledIndex, cache_directory};
 use crate::writer::handle::Writer;
 use crate::writer::thread::WriterThread;
 

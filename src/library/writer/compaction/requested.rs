@@ -12,9 +12,10 @@ use consilience_crdt::replica::Position;
 use tracing::Span;
 
 use super::state::{Origin, Pass};
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, Result};
 use crate::platform::environment;
-use crate::storage::{Index, lock};
-use crate::writer::error::{Error, ErrorKind, Result};
+use crate::storage::Index;
 use crate::writer::handle::Writer;
 use crate::writer::system::milliseconds;
 use crate::writer::thread::WriterThread;

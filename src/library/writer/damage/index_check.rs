@@ -13,10 +13,11 @@ use consilience_crdt::model::codec::entries_digest;
 use consilience_crdt::model::{Author, Dot, Entries, Key, SpaceName};
 use consilience_crdt::replica::{Position, Replica, Storage};
 
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, Result};
 use crate::storage::{
-    Detail, Disk, Files, MemoryIndex, ReadOnlyFiles, Reader, SpaceReplica, SpaceStorage, lock,
+    Detail, Disk, Files, MemoryIndex, ReadOnlyFiles, Reader, SpaceReplica, SpaceStorage,
 };
-use crate::writer::error::{Error, ErrorKind, Result};
 use crate::writer::handle::Writer;
 use crate::writer::thread::WriterThread;
 use crate::writer::thread::job::OWN_COMMIT;

@@ -14,12 +14,12 @@ use consilience_crdt::replica::{Excerpt, Storage};
 
 use super::directory::Directories;
 use super::suspects::{Deleted, Suspects};
+use crate::error::Result;
 use crate::storage::{ChangedPattern, Detail, SpaceReplica};
 use crate::tombstone::{
     EpisodeDigest, Erased, ErasedHeader, Salt, Sentinel, deleted_digest, deletion_updates,
     holds_digests, tombstones_of,
 };
-use crate::writer::error::Result;
 
 /// All of this is derived from the replicas, and starts empty whenever they are opened.
 #[derive(Default)]

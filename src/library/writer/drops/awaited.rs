@@ -7,8 +7,8 @@
 use consilience_crdt::model::{Actor, Change, EPISODES_MAX, EpisodeId, PatternId, SpaceName};
 use consilience_crdt::replica::VersionRow;
 
+use crate::error::Result;
 use crate::tombstone::space_of;
-use crate::writer::error::Result;
 use crate::writer::handle::Writer;
 use crate::writer::reads::ReadMode;
 use crate::writer::restrictions::awaited_space;

@@ -12,8 +12,9 @@ use itertools::{EitherOrBoth, Itertools};
 use serde::{Deserialize, Serialize};
 
 use super::page_bytes;
-use crate::storage::{SpaceReplica, lock};
-use crate::writer::error::{Error, ErrorKind, Result};
+use crate::concurrency::lock;
+use crate::error::{Error, ErrorKind, Result};
+use crate::storage::SpaceReplica;
 use crate::writer::handle::Writer;
 
 /// The size of one [`DumpChanges`] in pages. It has to fit into a message to another process.

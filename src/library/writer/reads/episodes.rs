@@ -7,9 +7,9 @@ use consilience_crdt::model::codec::key;
 use consilience_crdt::model::{EpisodeId, Key, Pattern, PatternId, SpaceName};
 
 use super::contents::read_sampled;
+use crate::error::Result;
 use crate::storage::Detail;
 use crate::tombstone::tombstones_of;
-use crate::writer::error::Result;
 use crate::writer::handle::Writer;
 use crate::writer::shared::View;
 

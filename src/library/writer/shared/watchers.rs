@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use consilience_crdt::model::SpaceName;
 use event_listener::{Event, EventListener};
 
-use crate::storage::lock;
+use crate::concurrency::lock;
 
 /// An event for each space that has been watched since its last change.
 #[derive(Default)]

@@ -12,9 +12,9 @@ use consilience_crdt::model::{Key, SpaceName};
 use consilience_crdt::replica::{DAMAGED_LOG, Position};
 
 use super::WriterThread;
+use crate::concurrency::lock;
 use crate::erasure;
-use crate::storage::lock;
-use crate::writer::error::Result;
+use crate::error::Result;
 use crate::writer::restrictions::{is_shared, unknown_spaces};
 
 /// The patterns that one step reads. Jobs wait for it.

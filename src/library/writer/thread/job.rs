@@ -1,7 +1,7 @@
 //! The unit of work of the writer thread, and whether it can share a commit.
 
 use super::{Completion, WriterThread};
-use crate::writer::error::Result;
+use crate::error::Result;
 
 /// A unit of work for the writer thread.
 pub struct Job {

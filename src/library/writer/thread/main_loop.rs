@@ -11,9 +11,9 @@ use super::auto_repair::RepairProgress;
 use super::job::Job;
 use super::scrub::Scrub;
 use super::{Completion, WriterThread};
-use crate::storage::lock;
+use crate::concurrency::lock;
+use crate::error::Result;
 use crate::writer::compaction::renewal::Renewals;
-use crate::writer::error::Result;
 use crate::writer::expiry::Sweep;
 
 /// A group is committed once it reaches this many jobs or bytes.

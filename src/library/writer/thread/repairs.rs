@@ -8,8 +8,9 @@ use consilience_crdt::model::{EpisodeId, Invalid, PatternId, SpaceName};
 use consilience_crdt::replica::{ErasedPatterns, Storage};
 
 use super::WriterThread;
+use crate::concurrency::lock;
 use crate::erasure;
-use crate::storage::{SpaceReplica, lock};
+use crate::storage::SpaceReplica;
 use crate::tombstone::{Marks, RetiredHeader, Salt, is_sentinel, space_of};
 
 impl WriterThread {

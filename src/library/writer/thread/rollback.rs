@@ -5,8 +5,8 @@
 //! that is uncommitted, and any storage error, takes the full recovery, which reopens all replicas.
 
 use super::WriterThread;
-use crate::storage::lock;
-use crate::writer::error::Result;
+use crate::concurrency::lock;
+use crate::error::Result;
 
 impl WriterThread {
     /// Discards all uncommitted changes.

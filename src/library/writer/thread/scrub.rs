@@ -10,7 +10,7 @@ use consilience_crdt::model::{Key, SpaceName};
 use consilience_crdt::replica::Replica;
 
 use super::WriterThread;
-use crate::writer::error::Result;
+use crate::error::Result;
 use crate::writer::shared::Commit;
 
 /// The time between scrubs, during which silent corruption can go unnoticed.
@@ -110,7 +110,8 @@ mod tests {
     use consilience_crdt::model::{Change, EpisodeId, PatternId};
 
     use super::*;
-    use crate::storage::{MemoryIndex, TemporaryFiles, lock};
+    use crate::concurrency::lock;
+    use crate::storage::{MemoryIndex, TemporaryFiles};
     use crate::writer::{Identity, IndexSource};
 
     #[test]

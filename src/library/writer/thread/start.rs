@@ -18,10 +18,11 @@ use consilience_crdt::model::Author;
 use super::WriterThread;
 use super::index_source::{IndexSource, fall_back_to_memory};
 use super::job::Job;
-use crate::storage::{Checkpoint, Disk, FILE_MAX, Files, Index, SledIndex, lock};
+use crate::concurrency::lock;
+use crate::error::Result;
+use crate::storage::{Checkpoint, Disk, FILE_MAX, Files, Index, SledIndex};
 use crate::writer::compaction::state::Compaction;
 use crate::writer::deletions::state::Deletions;
-use crate::writer::error::Result;
 use crate::writer::shared::{Identity, Shared, Watchers};
 
 /// After this long, the process is treated as long-running and opens the full index, unless it is

@@ -10,12 +10,12 @@ use consilience_crdt::replica::{RestoreActors, State};
 
 use super::{Writes, readable, remainder};
 use crate::erasure::{self, ALL_PATTERNS, Erasure};
+use crate::error::Result;
 use crate::platform::environment;
 use crate::storage::SpaceReplica;
 use crate::tombstone::{
     self, EngineCopy, Erased, ErasedHeader, NewMark, UNTRACKED, has_engine_writes, space_of,
 };
-use crate::writer::error::Result;
 use crate::writer::handle::Writer;
 use crate::writer::system::milliseconds;
 use crate::writer::thread::WriterThread;

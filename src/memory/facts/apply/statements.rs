@@ -1,6 +1,6 @@
 //! Plans the edits that create or change a live pattern.
 
-use consilience::{Pattern, Store, Text};
+use consilience::{Pattern, Store, Text, lock};
 use serde_json::json;
 
 use super::removals::Removals;
@@ -20,7 +20,6 @@ use crate::graph::refusal::{refuse_relation_secrets, refuse_secrets};
 use crate::graph::secrets::{correction_warning, labelled, secret_warning};
 use crate::graph::stem::{replaced_stem, stems};
 use crate::graph::view::EntityView;
-use crate::support::sync::lock;
 
 /// Ends warnings that reach every interface, so it names no command or tool.
 pub const HOW_TO_CORRECT: &str = "To change the text, correct the stored fact";

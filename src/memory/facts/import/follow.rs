@@ -10,11 +10,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use consilience::{Space, Store};
+use consilience::{Problems, Space, Store, Worker};
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
@@ -42,8 +40,7 @@ pub struct Following {
 /// The thread that [`Following::start`] starts. Dropping it runs one last import.
 #[derive(Debug)]
 pub struct Follower {
-    stop: Sender<()>,
-    thread: Option<JoinHandle<()>>,
+    _worker: Worker,
 }
 
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -210,28 +207,14 @@ impl Following {
     /// Imports every few seconds on a thread, which passes each new problem to `report`.
     pub fn start(self, store: &Store, report: fn(&str)) -> Result<Follower> {
         let store = store.clone();
-        let (stop, stopped) = channel();
-        let mut last_problem = None;
-        let mut import = move || {
-            let problem = self.import(&store).err().map(|error| error.to_string());
-            if let Some(new) = problem.as_ref().filter(|_| problem != last_problem) {
-                report(&format!("cannot import the notes of Claude Code: {new}"));
-            }
-            last_problem = problem;
-        };
-        let thread = thread::Builder::new()
-            .name("consilience-notes".into())
-            .spawn(move || {
-                import();
-                while stopped.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                    import();
-                }
-                import();
-            })?;
-        Ok(Follower {
-            stop,
-            thread: Some(thread),
-        })
+        let mut problems = Problems::default();
+        let builder = Worker::builder("consilience-notes").with_last_run();
+        let worker = builder.start(move |_| {
+            let describe = |error| format!("cannot import the notes of Claude Code: {error}");
+            problems.update(self.import(&store).err().map(describe), report);
+            Some(POLL_INTERVAL)
+        })?;
+        Ok(Follower { _worker: worker })
     }
 
     fn import_directory(&self, memory: &Memory, state: &mut State, path: &Path) -> Result<usize> {
@@ -329,14 +312,6 @@ impl Following {
     fn file(&self) -> StateFile<State> {
         let remedy = "delete the file and run `consilience setup --follow` again";
         StateFile::with_checksum(&self.store_directory, DIRECTORY, "state.json", remedy)
-    }
-}
-
-impl Drop for Follower {
-    fn drop(&mut self) {
-        // Both fail only after a panic of the thread, which has been reported.
-        let _ = self.stop.send(());
-        let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 

@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
 use axum::http::request::Parts;
+use consilience::lock;
 use rmcp::RoleServer;
 use rmcp::service::RequestContext;
 use rmcp::transport::common::http_header::HEADER_SESSION_ID;
@@ -17,7 +18,6 @@ use tokio::sync::Semaphore;
 
 use super::routing::ClientMemories;
 use crate::error::Result;
-use crate::support::sync::lock;
 use crate::support::system::host_name;
 
 /// Maximum number of HTTP clients whose memory stays open. Each holds a copy of the graph. A client

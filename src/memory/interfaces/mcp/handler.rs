@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::Duration;
 
-use consilience::ErrorReason;
+use consilience::{ErrorReason, lock};
 use rmcp::model::{
     CallToolRequestParams, CallToolResponse, CallToolResult, ContentBlock, GetPromptRequestParams,
     GetPromptResponse, Implementation, ListPromptsResult, ListResourcesResult, ListToolsResult,
@@ -27,7 +27,6 @@ use super::routing::{ClientMemories, SHARED_TEXT_NOTICE};
 use super::tools::{self, call, prepare};
 use super::{prompts, roots};
 use crate::error::Result;
-use crate::support::sync::lock;
 use crate::support::text::unknown_fields_warning;
 
 const RESOURCE_URI: &str = "memory://knowledge-graph";

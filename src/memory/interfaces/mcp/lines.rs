@@ -35,7 +35,7 @@ pub fn read(input: &mut impl BufRead) -> io::Result<Option<Line>> {
         }
         let is_too_long = limited.limit() == 0 && !bytes.ends_with(b"\n");
 
-        let json = well_formed(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes));
+        let json = well_formed(bytes.trim_prefix(BYTE_ORDER_MARK));
         let error = if is_too_long {
             input.skip_until(b'\n')?;
             let message = format!("the request is larger than {MAX_LINE_BYTES} bytes");

@@ -10,13 +10,12 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use consilience::PatternId;
+use consilience::{PatternId, lock};
 
 use crate::error::{Context, ErrorKind, Result, ensure};
 use crate::facts::Memory;
 use crate::interfaces::reader::Reader;
 pub use crate::interfaces::reader::Source;
-use crate::support::sync::lock;
 use crate::sync::remotes::{Obstacle, Overdue, Remotes};
 use crate::sync::sharing::{PERSONAL, SharedMemories, SharedMemory, is_same_name};
 

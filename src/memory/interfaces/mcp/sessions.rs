@@ -7,10 +7,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use consilience::lock;
 use rmcp::transport::streamable_http_server::session::local::LocalSessionManager;
 use rmcp::transport::streamable_http_server::{SessionId, SessionManager};
-
-use crate::support::sync::lock;
 
 /// Maximum number of sessions. Concurrent handshakes can exceed it until the next one.
 const MAX_SESSIONS: usize = 128;

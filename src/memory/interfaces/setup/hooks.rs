@@ -313,7 +313,7 @@ pub fn our_events(settings: &Value, format: HookFormat) -> Vec<String> {
 /// The command of a hook, without [`ALWAYS_SUCCEED`].
 fn bare_command(hook: &Value) -> Option<&str> {
     let command = hook["command"].as_str()?;
-    Some(command.strip_suffix(ALWAYS_SUCCEED).unwrap_or(command))
+    Some(command.trim_suffix(ALWAYS_SUCCEED))
 }
 
 fn hooks_of(groups: &Value) -> impl Iterator<Item = &Value> {

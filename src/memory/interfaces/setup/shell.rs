@@ -94,7 +94,7 @@ fn powershell_word(word: &str) -> String {
 
 fn split_powershell(line: &str) -> Option<Vec<String>> {
     let line = line.trim_start();
-    let mut characters = line.strip_prefix('&').unwrap_or(line).chars().peekable();
+    let mut characters = line.trim_prefix('&').chars().peekable();
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     while let Some(character) = characters.next() {

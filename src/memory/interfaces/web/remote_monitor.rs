@@ -4,9 +4,8 @@ use std::fmt::Write;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use consilience::Monitor;
+use consilience::{Monitor, lock};
 
-use crate::support::sync::lock;
 use crate::sync::remotes::{Obstacle, Remotes};
 use crate::sync::sharing::PERSONAL;
 

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use consilience::{SpaceName, Store};
+use consilience::{Problems, SpaceName, Store, Worker};
 
 use super::embeddings::{Caller, Embeddings};
 use super::model::ModelDirectory;
@@ -30,10 +29,7 @@ pub fn embed_in_background(store: &Store) -> BackgroundEmbedder {
         Some(directory) if cfg!(feature = "semantic") => {
             BackgroundEmbedder::start(store, directory)
         }
-        _ => BackgroundEmbedder {
-            stop: Arc::default(),
-            thread: None,
-        },
+        _ => BackgroundEmbedder { _worker: None },
     }
 }
 
@@ -42,58 +38,47 @@ pub fn embed_in_background(store: &Store) -> BackgroundEmbedder {
 #[derive(Debug)]
 #[must_use = "the thread stops when this is dropped"]
 pub struct BackgroundEmbedder {
-    stop: Arc<AtomicBool>,
-    thread: Option<JoinHandle<()>>,
+    _worker: Option<Worker>,
 }
 
 impl BackgroundEmbedder {
     /// Like [`embed_in_background`], with the model in `directory`.
     pub fn start(store: &Store, directory: ModelDirectory) -> Self {
         let stop = Arc::<AtomicBool>::default();
-        let worker = Worker {
+        let mut embedder = Embedder {
             store: store.clone(),
             directory,
             spaces: BTreeMap::new(),
             stop: stop.clone(),
-            last_warning: String::new(),
+            problems: Problems::default(),
         };
-        let thread = thread::Builder::new()
-            .name("consilience-embed".into())
-            .spawn(move || worker.run())
-            .inspect_err(|error| tracing::warn!(%error, "cannot embed in the background"))
-            .ok();
-        Self { stop, thread }
-    }
-}
-
-impl Drop for BackgroundEmbedder {
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        if let Some(thread) = self.thread.take() {
-            thread.thread().unpark();
-            // A panic of the thread has already been reported.
-            let _ = thread.join();
+        let builder = Worker::builder("consilience-embed").cancelling(stop);
+        let worker = builder
+            .start(move |_| embedder.run())
+            .inspect_err(|error| tracing::warn!(%error, "cannot embed in the background"));
+        Self {
+            _worker: worker.ok(),
         }
     }
 }
 
-struct Worker {
+struct Embedder {
     store: Store,
     directory: ModelDirectory,
     spaces: BTreeMap<SpaceName, Embeddings>,
     stop: Arc<AtomicBool>,
-    last_warning: String,
+    problems: Problems,
 }
 
-impl Worker {
-    fn run(mut self) {
-        while !self.is_stopped() {
-            let pause = self.round().unwrap_or_else(|error| {
-                self.report(&error);
-                RETRY_DELAY
-            });
-            thread::park_timeout(pause);
+impl Embedder {
+    fn run(&mut self) -> Option<Duration> {
+        if self.is_stopped() {
+            return None;
         }
+        Some(self.round().unwrap_or_else(|error| {
+            self.report(&error);
+            RETRY_DELAY
+        }))
     }
 
     /// Gives each space a turn, and returns the pause before the next round.
@@ -147,10 +132,9 @@ impl Worker {
     /// Logs an error, unless it repeats the last one or is part of a shutdown.
     fn report(&mut self, error: &Error) {
         let is_closed = error.kind() == ErrorKind::Store(consilience::ErrorKind::Closed);
-        let warning = error.to_string();
-        if !is_closed && warning != self.last_warning {
-            tracing::warn!(%error, "cannot embed facts");
-            self.last_warning = warning;
+        if !is_closed {
+            let warn = |_: &str| tracing::warn!(%error, "cannot embed facts");
+            self.problems.update([error.to_string()], warn);
         }
     }
 }

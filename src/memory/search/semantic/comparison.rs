@@ -9,6 +9,7 @@
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
+use consilience::lock;
 use foldhash::{HashMap, HashMapExt};
 
 use super::baseline::{Evidence, Scale};
@@ -16,7 +17,6 @@ use super::cache::Cache;
 use super::embedder::Embedder;
 use super::vector::Vector;
 use crate::search::catalog::ContentKey;
-use crate::support::sync::lock;
 
 const RANGE_LEN: usize = 8;
 /// A short fact has this many vectors, with and without the name of its entity.

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use consilience::{Pattern, Snapshot, Space};
+use consilience::{Pattern, Snapshot, Space, lock};
 
 use super::cache::Cache;
 use super::comparison::{Comparison, encode_passage};
@@ -22,7 +22,6 @@ use super::settings::{Cores, Role};
 use crate::error::Result;
 use crate::graph::pattern::{entity_name, is_memory, statement, text};
 use crate::search::catalog::{Catalog, Entry, Table, content_key};
-use crate::support::sync::lock;
 
 /// Starts the name of the cache file. Change it when tokenization, passages or pooling change.
 const CACHE_NAME: &str = "passages-1";

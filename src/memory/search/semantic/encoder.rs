@@ -9,13 +9,13 @@ use std::path::Path;
 use std::process;
 use std::sync::{Arc, LazyLock, Mutex};
 
+use consilience::lock;
 use consilience::platform::threads::join;
 use rten::{Model, ModelOptions, NodeId, OpRegistry, RunOptions, ThreadPool, Value, op_registry};
 
 use super::settings::{Cores, Pooling};
 use super::tokenizer::Tokenizer;
 use crate::error::{Context, Error, ErrorKind, Result, ensure};
-use crate::support::sync::lock;
 
 /// The most tokens in one batch, including padding. Larger batches only need more memory.
 const BATCH_TOKENS_MAX: usize = 512;

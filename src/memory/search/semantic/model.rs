@@ -13,6 +13,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 
+use consilience::lock;
 use serde::{Deserialize, Serialize};
 
 use super::embedder::{Embedder, Interface};
@@ -20,7 +21,6 @@ use super::encoder::Encoder;
 use super::settings::{Pooling, Role};
 use crate::error::{Context, Result, ensure};
 use crate::support::files;
-use crate::support::sync::lock;
 use crate::support::system::{configured_model_directory, default_model_directory};
 
 pub const MANIFEST: &str = "consilience-model.json";

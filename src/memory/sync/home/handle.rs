@@ -7,12 +7,11 @@ use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use consilience::{Config, Membership, Store};
+use consilience::{Config, Membership, Store, lock};
 
 use crate::error::{ErrorKind, Result, require};
 use crate::facts::import::follow::{Follower, Following};
 use crate::search::semantic::BackgroundEmbedder;
-use crate::support::sync::lock;
 use crate::support::system::host_name;
 use crate::sync::remotes::{BackgroundSync, Remotes, Report};
 use crate::sync::sharing::claims::{Role, inherit_limits, reporting_limits, shared_claim};

@@ -3,12 +3,11 @@
 //! The process that has a store open runs its node. So that timing does not decide whose settings
 //! apply, a process with the default settings never holds a store that a server has claimed.
 
-use consilience::{Config, Store};
+use consilience::{Config, Store, lock};
 
 use super::handle::Home;
 use crate::error::Result;
 use crate::search::semantic::embed_in_background;
-use crate::support::sync::lock;
 use crate::sync::sharing::claims::{Role, reporting_limits, yield_to_server};
 use crate::sync::sharing::{SupervisorOptions, missed_keys_warning};
 

@@ -6,24 +6,22 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::{self, JoinHandle, Scope};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
+
+use consilience::{Problems, Run, Worker, lock};
 
 use super::handle::Remotes;
 use super::link::{Link, Session};
 use super::state::Occasion;
 use crate::error::Result;
-use crate::support::sync::wait_for_thread;
 use crate::sync::sharing::claims::Role;
 
 /// How often the thread checks whether a sync is due. A check contacts no remote.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the last sync may delay the exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the thread then gets to kill git. Bounded because a network drive can hang.
-const CANCEL_TIMEOUT: Duration = Duration::from_millis(300);
+const THREAD_NAME: &str = "consilience-remotes";
 
 /// Syncs with all remotes at once, soon after each write, and periodically, with backoff after a
 /// failure. Shared memories are covered while a [`Supervisor`](crate::sync::sharing::Supervisor)
@@ -33,10 +31,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_millis(300);
 #[derive(Debug)]
 #[must_use = "dropping this stops the sync"]
 pub struct BackgroundSync {
-    /// Dropping this sender starts the last sync.
-    stop: Option<Sender<()>>,
-    cancelled: Arc<AtomicBool>,
-    thread: JoinHandle<()>,
+    _worker: Worker,
 }
 
 impl BackgroundSync {
@@ -51,129 +46,107 @@ impl BackgroundSync {
         remotes: Remotes,
         report: impl Fn(&str) + Send + Sync + 'static,
     ) -> Result<Self> {
-        let (stop, stopped) = channel();
         let cancelled = Arc::<AtomicBool>::default();
-        let worker = Worker {
+        let syncer = Arc::new(Syncer {
             role,
             remotes,
+            poll: Occasion::Poll(SystemTime::now()),
             cancelled: cancelled.clone(),
             report: Box::new(report),
             reported: Mutex::default(),
-        };
-        let thread = builder().spawn(move || worker.run(&stopped))?;
-        Ok(Self {
-            stop: Some(stop),
-            cancelled,
-            thread,
-        })
+        });
+        let builder = Worker::builder(THREAD_NAME)
+            .with_last_run()
+            .waiting_at_most(EXIT_TIMEOUT)
+            .cancelling(cancelled);
+        let mut threads = Threads::default();
+        // The last run gives a remote that was added a moment ago its last sync too.
+        let worker = builder.start(move |_| {
+            let failure = syncer.update_threads(&mut threads).err();
+            let failure = failure.map(|error| format!("cannot sync with remotes: {error}"));
+            syncer.report_new(None, Vec::from_iter(failure));
+            Some(POLL_INTERVAL)
+        })?;
+        Ok(Self { _worker: worker })
     }
 }
 
-impl Drop for BackgroundSync {
+/// The threads of the locations. Dropping them runs their last syncs in parallel.
+#[derive(Default)]
+struct Threads {
+    by_location: BTreeMap<String, Worker>,
+    /// Those of removed remotes, which may still be waiting for a server.
+    stopped: Vec<Worker>,
+}
+
+impl Drop for Threads {
     fn drop(&mut self) {
-        self.stop = None;
-        wait_for_thread(&self.thread, EXIT_TIMEOUT);
-        self.cancelled.store(true, Ordering::Relaxed);
-        wait_for_thread(&self.thread, CANCEL_TIMEOUT);
+        self.by_location.values().for_each(Worker::stop);
     }
 }
 
-fn builder() -> thread::Builder {
-    thread::Builder::new().name("consilience-remotes".into())
-}
-
-/// Waits for the next poll. Returns `false` as soon as the sender is dropped.
-fn pause(stopped: &Receiver<()>) -> bool {
-    stopped.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
-}
-
-struct Worker {
+struct Syncer {
     role: Option<Role>,
     remotes: Remotes,
+    poll: Occasion,
     cancelled: Arc<AtomicBool>,
     report: Box<dyn Fn(&str) + Send + Sync>,
     /// The current problems of each link, by its directory, and those that concern all links.
-    reported: Mutex<BTreeMap<Option<PathBuf>, Vec<String>>>,
+    reported: Mutex<BTreeMap<Option<PathBuf>, Problems>>,
 }
 
-impl Worker {
-    fn run(&self, stopped: &Receiver<()>) {
-        let poll = Occasion::Poll(SystemTime::now());
-        thread::scope(|scope| {
-            let mut threads = BTreeMap::new();
-            let mut update = || {
-                let failure = self.update_threads(&mut threads, scope, poll).err();
-                let failure = failure.map(|error| format!("cannot sync with remotes: {error}"));
-                self.report_new(None, Vec::from_iter(failure));
-            };
-
-            update();
-            while pause(stopped) {
-                update();
-            }
-            // A remote that was added a moment ago gets the last sync too.
-            update();
-        });
-    }
-
-    /// Keeps one thread for each location id. Dropping its sender ends a thread.
-    fn update_threads<'scope>(
-        &'scope self,
-        threads: &mut BTreeMap<String, Sender<()>>,
-        scope: &'scope Scope<'scope, '_>,
-        poll: Occasion,
-    ) -> Result<()> {
+impl Syncer {
+    /// Keeps one thread for each location id.
+    fn update_threads(self: &Arc<Self>, threads: &mut Threads) -> Result<()> {
         let locations = self.remotes.location_ids()?;
-        threads.retain(|location, _| locations.contains(location));
+        let is_removed = |location: &String, _: &mut Worker| !locations.contains(location);
+        for (_, worker) in threads.by_location.extract_if(.., is_removed) {
+            worker.stop();
+            threads.stopped.push(worker);
+        }
 
         for location in locations {
-            if let Entry::Vacant(entry) = threads.entry(location.clone()) {
-                let (stop, stopped) = channel();
-                builder().spawn_scoped(scope, move || self.follow(&location, poll, &stopped))?;
-                entry.insert(stop);
+            if let Entry::Vacant(entry) = threads.by_location.entry(location.clone()) {
+                entry.insert(self.clone().follow(location)?);
             }
         }
         Ok(())
     }
 
-    /// Syncs all memories with the location that has this id.
-    fn follow(&self, location: &str, poll: Occasion, stopped: &Receiver<()>) {
-        let is_here = |link: &Link| link.remote().location.id() == location;
-        let sync = |session: &mut Session, occasion| {
-            // `run` reports a list that cannot be read.
-            let _ = self.remotes.sync_due(is_here, session, occasion, |report| {
-                self.report_new(Some(report.link.directory()), report.problems());
-            });
-        };
-
+    /// Starts the thread that syncs all memories with the location that has this id.
+    fn follow(self: Arc<Self>, location: String) -> Result<Worker> {
         let mut session = Session {
             cancelled: self.cancelled.clone(),
             is_unattended: self.role == Some(Role::Server),
             ..Session::default()
         };
-        sync(&mut session, poll);
-        while pause(stopped) {
-            sync(&mut session, poll);
-        }
-        // The remaining writes are worth one more login.
-        session.inaccessible.clear();
-        sync(&mut session, Occasion::Exit);
+        let builder = Worker::builder(THREAD_NAME).with_last_run();
+        Ok(builder.start(move |run| {
+            let mut occasion = self.poll;
+            if run == Run::Last {
+                // The remaining writes are worth one more login.
+                session.inaccessible.clear();
+                occasion = Occasion::Exit;
+            }
+            let is_here = |link: &Link| link.remote().location.id() == location;
+            // The thread that starts this one reports a list that cannot be read.
+            let _ = self
+                .remotes
+                .sync_due(is_here, &mut session, occasion, |report| {
+                    self.report_new(Some(report.link.directory()), report.problems());
+                });
+            Some(POLL_INTERVAL)
+        })?)
     }
 
     fn report_new(&self, link: Option<PathBuf>, problems: Vec<String>) {
-        if self.cancelled.load(Ordering::Relaxed) {
-            // The program is closing the store.
-            return;
+        // A program that has cancelled the sync is closing the store.
+        if !self.cancelled.load(Ordering::Relaxed) {
+            let mut reported = lock(&self.reported);
+            reported
+                .entry(link)
+                .or_default()
+                .update(problems, &self.report);
         }
-
-        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
-        let reported = reported.entry(link).or_default();
-        for problem in problems
-            .iter()
-            .filter(|problem| !reported.contains(problem))
-        {
-            (self.report)(problem);
-        }
-        *reported = problems;
     }
 }

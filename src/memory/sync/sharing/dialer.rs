@@ -2,11 +2,10 @@
 //! the user has joined with, and the user's other machines. The node itself redials the peers that
 //! it already knows.
 
-use std::sync::{Arc, Weak};
-use std::thread;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use consilience::Ticket;
+use consilience::{Ticket, Worker};
 
 use super::memories::SharedMemories;
 use super::shared_memory::SharedMemory;
@@ -63,11 +62,13 @@ impl Dialer {
     }
 
     /// Dials with a backoff, which starts over when the contacts or the key change.
-    pub fn repeat(&self, is_running: &Weak<()>) {
+    pub fn repeat(self) -> Result<Worker> {
         let mut previous = None;
         let mut interval = POLL_INTERVAL;
         let mut due = Instant::now();
-        while is_running.strong_count() > 0 {
+        // Nothing waits for a dial, which can take many seconds. Closing the store cancels it.
+        let builder = Worker::builder("consilience-dial").waiting_at_most(Duration::ZERO);
+        Ok(builder.start(move |_| {
             // The supervisor reports a memory that cannot be read.
             let current = Some((self.memory.key().ok(), self.unreached_contacts().ok()));
             if current != previous {
@@ -81,7 +82,7 @@ impl Dialer {
                 interval = (interval * 2).min(DIAL_INTERVAL_MAX);
                 due = Instant::now() + interval;
             }
-            thread::sleep(POLL_INTERVAL);
-        }
+            Some(POLL_INTERVAL)
+        })?)
     }
 }

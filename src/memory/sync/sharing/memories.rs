@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
-use consilience::{SharedKey, Store, Ticket, platform};
+use consilience::{SharedKey, Store, Ticket, lock, platform};
 use itertools::Itertools;
 
 use super::attachment::{Attachment, Attachments};
@@ -20,7 +20,6 @@ use super::shared_memory::SharedMemory;
 use crate::error::{Context, Error, ErrorKind, Result, ensure, require};
 use crate::support::state_files::write_json;
 use crate::support::store::CLUSTER_KEY_FILE;
-use crate::support::sync::lock;
 
 /// The most memories that a user can attach. Each takes a port and a few threads.
 const ATTACHED_MAX: usize = 32;

@@ -7,11 +7,9 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use consilience::{Claim, Config, SpaceName, Ticket};
+use consilience::{Claim, Config, Problems, Run, SpaceName, Ticket, Worker};
 
 use super::claims::{Role, inherit_limits, reporting_limits, shared_claim, with_any_port};
 use super::dialer::Dialer;
@@ -20,7 +18,6 @@ use super::shared_memory::SharedMemory;
 use crate::error::Result;
 use crate::search::semantic::{BackgroundEmbedder, embed_in_background};
 use crate::support::store::is_connected;
-use crate::support::sync::wait_for_thread;
 use crate::support::system::host_name;
 use crate::sync::remotes::{BackgroundSync, Remotes, UnsavedFolder};
 use crate::sync::router::{OpenPort, open_port};
@@ -108,7 +105,9 @@ impl SupervisorOptions {
 /// ```
 #[derive(Debug)]
 #[must_use = "dropping the supervisor stops it"]
-pub struct Supervisor(Option<(Sender<()>, JoinHandle<()>)>);
+pub struct Supervisor {
+    _worker: Worker,
+}
 
 impl Supervisor {
     /// Starts the supervisor, without waiting for any memory. Fails only if it cannot create a
@@ -138,7 +137,7 @@ impl Supervisor {
             let remotes = Remotes::new(memories.clone()).through(folder);
             BackgroundSync::start(remotes, move |problem| report(problem))
         });
-        let nodes = Nodes {
+        let mut nodes = Nodes {
             exchange: exchange.transpose()?,
             role,
             claim: shared_claim(memories.personal_directory()),
@@ -146,22 +145,14 @@ impl Supervisor {
             options,
             report,
             running: BTreeMap::new(),
+            problems: Problems::default(),
         };
         nodes.claim_if_server();
-        let (stop, stopped) = channel();
-        let thread = thread::Builder::new()
-            .name("consilience-shared".into())
-            .spawn(move || nodes.run(&stopped))?;
-        Ok(Self(Some((stop, thread))))
-    }
-}
-
-impl Drop for Supervisor {
-    fn drop(&mut self) {
-        if let Some((stop, thread)) = self.0.take() {
-            drop(stop);
-            wait_for_thread(&thread, SHUTDOWN_TIMEOUT);
-        }
+        let worker = Worker::builder("consilience-shared")
+            .with_last_run()
+            .waiting_at_most(SHUTDOWN_TIMEOUT)
+            .start(move |run| nodes.run(run))?;
+        Ok(Self { _worker: worker })
     }
 }
 
@@ -175,6 +166,7 @@ struct Nodes {
     running: BTreeMap<String, Node>,
     role: Option<Role>,
     claim: Arc<Claim>,
+    problems: Problems,
 }
 
 /// The services of one open memory, which stop when this is dropped.
@@ -190,30 +182,20 @@ struct Network {
     /// The ticket that was last passed to the user's other machines.
     published: Option<Ticket>,
     _port: Option<OpenPort>,
-    /// The thread that dials the contacts runs until this is dropped.
-    _is_running: Arc<()>,
+    _dialer: Worker,
 }
 
 impl Nodes {
-    fn run(mut self, stopped: &Receiver<()>) {
-        let mut reported = Vec::new();
-        loop {
-            let problems = self.poll();
-            for problem in &problems {
-                if !reported.contains(problem) {
-                    (self.report)(problem);
-                }
-            }
-            reported = problems;
-
-            if stopped.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
-                break;
-            }
+    fn run(&mut self, run: Run) -> Option<Duration> {
+        if run == Run::Last {
+            self.exchange = None;
+            self.running.clear();
+            self.memories.close();
+            return None;
         }
-
-        drop(self.exchange);
-        self.running.clear();
-        self.memories.close();
+        let problems = self.poll();
+        self.problems.update(problems, &*self.report);
+        Some(POLL_INTERVAL)
     }
 
     /// Brings the nodes in line with the list, and returns the current problems.
@@ -313,17 +295,10 @@ impl Node {
             .then(|| open_port(store, self.memory.directory(), report));
         let port = port.transpose()?;
 
-        let is_running = Arc::new(());
-        let running = Arc::downgrade(&is_running);
-        // Not joined, because a dial can take many seconds. Closing the store cancels it.
-        thread::Builder::new()
-            .name("consilience-dial".into())
-            .spawn(move || dialer.repeat(&running))?;
-
         self.network = Some(Network {
             published: None,
             _port: port,
-            _is_running: is_running,
+            _dialer: dialer.repeat()?,
         });
         self.last_upkeep = None;
         Ok(())

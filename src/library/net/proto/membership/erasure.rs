@@ -7,6 +7,7 @@ use std::time::Instant;
 use consilience_crdt::model::SpaceName;
 
 use super::status::is_reachable;
+use crate::error::Result;
 use crate::net::proto::backoff::back_off;
 use crate::net::proto::cluster::Cluster;
 use crate::net::proto::context::Context;
@@ -14,7 +15,6 @@ use crate::net::proto::output::Job;
 use crate::net::proto::saved::SavedEntries;
 use crate::net::proto::time::Now;
 use crate::process::{Decision, ErasedNode};
-use crate::writer::Result;
 
 #[derive(Default)]
 pub struct Erasures {

@@ -15,13 +15,13 @@ use consilience_crdt::model::SpaceName;
 use libp2p::PeerId;
 
 use super::admission::Decisions;
+use crate::error::Result;
 use crate::net::proto::context::{Context, Safeguard};
 use crate::net::proto::input::MemberList;
 use crate::net::proto::links::peers::Peers;
 use crate::net::proto::output::Job;
 use crate::net::proto::saved::SavedPeer;
 use crate::process::Decision;
-use crate::writer::Result;
 
 /// Maximum number of entries in a member list. A longer list is ignored, and the entries read
 /// earlier remain in effect. The limit exists because any member can write to the list, and each

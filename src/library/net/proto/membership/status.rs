@@ -8,6 +8,7 @@ use libp2p::PeerId;
 
 use super::admission::Refusal;
 use super::roster::{GONE, SILENCE};
+use crate::error::Result;
 use crate::net::error::{invalid, own_peer};
 use crate::net::proto::cluster::{Cluster, KnownNode};
 use crate::net::proto::links::peer::Peer;
@@ -15,7 +16,6 @@ use crate::net::proto::sync::session::Session;
 use crate::net::proto::sync::spaces::Spaces;
 use crate::net::proto::time::Now;
 use crate::process::{PeerState, PeerStatus};
-use crate::writer::Result;
 
 /// A shorter prefix or suffix of an id could match a peer by chance.
 const PARTIAL_ID_MIN: usize = 4;

@@ -14,9 +14,9 @@ use serde::de::DeserializeOwned;
 use serde_bytes::{ByteArray, ByteBuf};
 
 use super::key::ClusterKey;
+use crate::error::{Error, Result};
 use crate::keys::SharedKey;
 use crate::net::error::invalid;
-use crate::writer::{Error, Result};
 
 /// The prefix of an ordinary ticket.
 const PREFIX: &str = "consilience1";

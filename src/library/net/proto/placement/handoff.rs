@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use consilience_crdt::model::SpaceName;
 use libp2p::PeerId;
 
+use crate::error::{Error, ErrorKind, ErrorReason, Result};
 use crate::net::error::invalid;
 use crate::net::proto::backoff::back_off;
 use crate::net::proto::cluster::Cluster;
@@ -29,7 +30,7 @@ use crate::net::proto::membership::status::name_or_id;
 use crate::net::proto::output::{Job, Response};
 use crate::net::proto::sync::spaces::Spaces;
 use crate::net::proto::wire::ControlMessage;
-use crate::writer::{Error, ErrorKind, ErrorReason, ReplicaCheck, Result, SpaceVersions};
+use crate::writer::{ReplicaCheck, SpaceVersions};
 
 /// The most incoming requests that are checked concurrently. Excess requests are ignored, and their
 /// senders retry.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use consilience_crdt::model::SpaceName;
 use libp2p::{Multiaddr, PeerId};
 
+use crate::error::{Error, ErrorKind, Result};
 use crate::net::error::{invalid, own_peer};
 use crate::net::proto::context::Context;
 use crate::net::proto::ids::CallId;
@@ -27,7 +28,6 @@ use crate::net::proto::placement::directory::Directory;
 use crate::net::proto::wire::{check_zone, node_key};
 use crate::process::{Decision, Joined};
 use crate::spaces::SavedSpaces;
-use crate::writer::{Error, ErrorKind, Result};
 
 #[derive(Default)]
 pub struct Commands {

@@ -22,6 +22,7 @@ use libp2p::PeerId;
 use super::inquiries::Inquiries;
 use super::session::Session;
 use super::spaces::Spaces;
+use crate::error::{Error, ErrorKind};
 use crate::net::proto::backoff::back_off;
 use crate::net::proto::cluster::Cluster;
 use crate::net::proto::context::{Context, Safeguard};
@@ -34,7 +35,6 @@ use crate::net::proto::recent::Recent;
 use crate::net::proto::time::Now;
 use crate::net::proto::wire::{CONTACTS_MAX, ControlMessage, NAME_MAX, SET_KEYS_MAX, SpaceKey};
 use crate::process::{PeerState, Synced, Traffic};
-use crate::writer::{Error, ErrorKind};
 
 /// The most requests that a node relays at once, in total and for one peer.
 const RELAYS_MAX: usize = 64;

@@ -11,11 +11,11 @@ use std::time::Duration;
 use super::database::Database;
 use super::segments::{self, PAGES, SEGMENT_SIZE, SealedSegments};
 use super::table::Table;
+use crate::concurrency::lock;
 use crate::platform::{self, Lock, LockFile, Visibility};
 use crate::storage::index::directory::{self, generation_of, generation_path};
 use crate::storage::index::{Batch, Index, Visit, batch_bytes};
 use crate::storage::panics::PanicGuard;
-use crate::storage::sharing::lock;
 
 /// An empty file that marks a generation as having all rows of its predecessor.
 const COMPLETE: &str = "complete";

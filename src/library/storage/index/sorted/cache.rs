@@ -8,7 +8,7 @@ use std::io;
 use std::sync::{Arc, Mutex, Weak};
 
 use super::block::HashedBlock;
-use crate::storage::sharing::lock;
+use crate::concurrency::lock;
 
 /// Enough for the stored fields of a search index with most of a million texts.
 const BYTES_MAX: usize = 32 << 20;

@@ -89,7 +89,7 @@ impl Tree {
 /// Whether a name has the form of an exchange's files and key announcements. Such a name is safe to
 /// create on every operating system.
 pub fn is_exchange_file(name: &str) -> bool {
-    let stem = name.strip_suffix(".consilience").unwrap_or(name);
+    let stem = name.trim_suffix(".consilience");
     let is_plain = stem
         .bytes()
         .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));

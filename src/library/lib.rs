@@ -179,7 +179,11 @@ mod erasure;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod erasure;
+#[cfg(not(feature = "internals"))]
 mod error;
+#[cfg(feature = "internals")]
+#[doc(hidden)]
+pub mod error;
 #[cfg(feature = "exchange")]
 pub mod exchange;
 mod feed;

@@ -1,5 +1,15 @@
 //! What scripts rely on: the output and the exit codes of commands, and that the files of an old
 //! node and old dumps are still read.
+//!
+//! Unlike the other tests of the command, these are part of a plain `cargo test`.
+#![allow(clippy::unwrap_used)]
+
+#[path = "../support/contains.rs"]
+mod contains;
+#[allow(dead_code)]
+mod http;
+#[allow(dead_code)]
+mod support;
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
@@ -11,9 +21,9 @@ use std::time::UNIX_EPOCH;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::contains::assert_contains;
-use super::monitoring::get;
-use super::{Served, consilience, fails, json as parse, ok, run, until};
+use self::contains::assert_contains;
+use self::http::get;
+use self::support::{SERVE, signal, Served, consilience, fails, json as parse, ok, run, until};
 
 /// A folder for the stores of a test, and the path of the first one.
 fn new_store() -> (TempDir, PathBuf) {
@@ -66,17 +76,6 @@ fn ok_with_input(store: &Path, args: &[&str], input: &str) -> String {
     let output = process.wait_with_output().unwrap();
     assert!(output.status.success(), "{args:?}");
     String::from_utf8(output.stdout).unwrap()
-}
-
-fn signal(process: &Child, signal: &str) {
-    let id = process.id().to_string();
-    assert!(
-        Command::new("kill")
-            .args([signal, &id])
-            .status()
-            .unwrap()
-            .success()
-    );
 }
 
 /// Writes two patterns, and changes a byte of the first one on the disk.
@@ -600,7 +599,7 @@ fn lost_patterns_fail_health_checks_and_tokens_protect_them() {
     let http = ["--http", "127.0.0.1:0"];
     let mut command = consilience(&store);
     command.env("CONSILIENCE_HTTP_TOKEN", "a-token-for-these-tests");
-    let command = command.args(super::SERVE).args(http);
+    let command = command.args(SERVE).args(http);
     let served = Served::run(command, Stdio::null());
     assert_eq!(get(&served, "/health").0, 401);
     let (status, health) = get(&served, "/health?token=a-token-for-these-tests");

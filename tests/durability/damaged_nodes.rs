@@ -509,6 +509,7 @@ fn a_node_that_cannot_write_a_snapshot_asks_the_folder_again() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_damaged_node_changes_no_healthy_one() {
     let mut counts = BTreeMap::<_, usize>::new();
     for seed in seeds(12, 1_000) {

@@ -359,6 +359,7 @@ fn cluster_after_a_lost_text() -> Vec<Node> {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn accepting_a_lost_text_deletes_no_other_write_to_its_pattern() {
     for seed in seeds(20, 2_000) {
         let mut random = Random::new(seed);

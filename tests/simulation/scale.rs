@@ -1,7 +1,7 @@
 //! Simulates large clusters, in which each node connects to only some of the others.
 
 use consilience_sim::Random;
-use consilience_sim::crowd::{Crowd, Layout, Schedule, Sent};
+use consilience_sim::crowd::{Crowd, Layout, Sent};
 
 use crate::support::{seeds, size, variable};
 
@@ -61,40 +61,6 @@ fn spread_changes(seed: u64) {
             ages.wrong < 1_000 && (nodes > 4_000 || ages.unknown < 100),
             "{ages:?}"
         );
-    }
-}
-
-/// `CONSILIENCE_NODES` sets the number of nodes.
-#[test]
-#[ignore = "slow"]
-fn following_changes_converges_faster_than_picking_the_neighbor_that_lags() {
-    let nodes = u32::try_from(variable("CONSILIENCE_NODES").unwrap_or(100)).unwrap();
-    let schedules = [(true, 0), (true, 20), (false, 0), (false, 20)].map(
-        |(follows_changes, lagging_percent)| Schedule {
-            follows_changes,
-            lagging_percent,
-        },
-    );
-
-    let mut sums = [(0.0, 0.0); 4];
-    let mut runs = 0;
-    for seed in seeds(3, 3) {
-        runs += 1;
-        let mut crowd = Crowd::new(nodes as usize, ZONES, false, LOSS_PERCENT, seed);
-        crowd.advance(MINUTE, 0);
-        for ((rounds, syncs), cost) in sums.iter_mut().zip(crowd.compare_schedules(&schedules)) {
-            *rounds += f64::from(cost.rounds);
-            *syncs += f64::from(cost.syncs) / f64::from(nodes);
-        }
-    }
-
-    let means = sums.map(|(rounds, syncs)| (rounds / f64::from(runs), syncs / f64::from(runs)));
-    for (schedule, (rounds, syncs)) in schedules.iter().zip(means) {
-        println!("{schedule:?}: {rounds:.1} rounds, {syncs:.1} syncs per node");
-    }
-    // The claim is about means, which a single history can contradict.
-    if runs >= 3 {
-        assert!(means[0].0 < means[3].0);
     }
 }
 

@@ -65,6 +65,7 @@ fn settle(node: &mut Node) -> Exchanged {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_full_exchange_finds_nothing_that_the_partial_ones_have_missed() {
     for seed in seeds(3, 200) {
         let mut random = Rng::with_seed(seed);

@@ -5,6 +5,7 @@ use super::plan::Action::*;
 use super::run;
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_tenant_that_was_added_again_still_matches_by_meaning() {
     run(
         58,
@@ -21,6 +22,7 @@ fn a_tenant_that_was_added_again_still_matches_by_meaning() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_similar_pattern_is_not_exempt_from_the_retraction_of_another_episode() {
     run(
         99_051,
@@ -36,6 +38,7 @@ fn a_similar_pattern_is_not_exempt_from_the_retraction_of_another_episode() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_tenant_that_is_dropped_twice_keeps_no_erased_bytes() {
     run(
         100_072,
@@ -51,6 +54,7 @@ fn a_tenant_that_is_dropped_twice_keeps_no_erased_bytes() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_pattern_that_has_lost_its_embedding_to_a_deletion_keeps_no_retracted_episode() {
     run(
         7_000_216,
@@ -67,6 +71,7 @@ fn a_pattern_that_has_lost_its_embedding_to_a_deletion_keeps_no_retracted_episod
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn an_interrupted_erasure_suppresses_no_later_evidence() {
     run(
         895_035_381,
@@ -115,6 +120,7 @@ fn a_pattern_that_has_lost_its_embedding_to_an_erasure_keeps_no_retracted_episod
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn an_erasure_is_applied_to_the_writes_whose_record_was_repaired() {
     run(
         12_000_432,
@@ -134,6 +140,7 @@ fn an_erasure_is_applied_to_the_writes_whose_record_was_repaired() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_pattern_disappears_with_its_last_episode_on_a_full_disk() {
     run(
         14_000_474,
@@ -215,11 +222,13 @@ fn a_removal_covers_only_the_episodes_that_it_has_seen_of_a_pattern_without_an_e
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_read_error_while_the_full_index_is_opened_does_not_close_the_store() {
     run(1014, &[(0, 0, FailRead(30)), (0, 0, Place)]);
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_peer_that_has_lost_a_pattern_does_not_end_the_repair_of_a_log() {
     run(
         1340,
@@ -258,6 +267,7 @@ fn a_report_of_only_retracted_episodes_does_not_recreate_a_deleted_pattern() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_read_error_at_the_end_of_a_compaction_keeps_no_event_from_the_peers() {
     run(
         2_000_160,
@@ -266,6 +276,7 @@ fn a_read_error_at_the_end_of_a_compaction_keeps_no_event_from_the_peers() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_pattern_that_a_report_does_not_store_gives_no_belief_its_id() {
     run(
         2_000_589,
@@ -280,6 +291,7 @@ fn a_pattern_that_a_report_does_not_store_gives_no_belief_its_id() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_tenant_may_serve_nothing_while_a_full_disk_interrupts_its_erasure() {
     run(
         3_000_048,
@@ -294,6 +306,7 @@ fn a_tenant_may_serve_nothing_while_a_full_disk_interrupts_its_erasure() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_pattern_regains_its_embedding_in_the_report_with_which_its_belief_returns() {
     run(
         3_000_980,
@@ -323,6 +336,7 @@ fn a_pattern_regains_its_embedding_in_the_report_with_which_its_belief_returns()
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn the_episodes_of_a_pattern_without_an_embedding_are_no_old_evidence_of_a_meaning() {
     run(
         3_001_195,
@@ -341,6 +355,7 @@ fn the_episodes_of_a_pattern_without_an_embedding_are_no_old_evidence_of_a_meani
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_quote_also_finds_the_belief_whose_member_has_it() {
     run(
         3_000_100,
@@ -360,6 +375,7 @@ fn a_quote_also_finds_the_belief_whose_member_has_it() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_compaction_removes_a_deleted_episode_that_an_unfinished_catch_up_has_fetched() {
     run(
         300_336_647,
@@ -382,6 +398,7 @@ fn a_compaction_removes_a_deleted_episode_that_an_unfinished_catch_up_has_fetche
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_pattern_without_episodes_disappears_with_the_last_episode_of_its_continuation() {
     run(
         300_336_996,
@@ -419,6 +436,7 @@ fn a_pattern_without_episodes_disappears_with_the_last_episode_of_its_continuati
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn reports_settle_after_one_has_confirmed_the_pattern_of_another_node() {
     run(
         8_000_754,
@@ -476,6 +494,7 @@ fn reports_settle_after_one_has_confirmed_the_pattern_of_another_node() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_tenant_whose_erasure_a_crash_interrupts_still_stores_a_manual_write() {
     run(
         8_000_834,
@@ -493,6 +512,7 @@ fn a_tenant_whose_erasure_a_crash_interrupts_still_stores_a_manual_write() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_snapshot_whose_events_were_in_a_lost_file_can_be_dumped_and_loaded() {
     run(
         9_100_458,
@@ -513,6 +533,7 @@ fn a_snapshot_whose_events_were_in_a_lost_file_can_be_dumped_and_loaded() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_removal_uses_the_meaning_that_only_its_tombstone_still_has() {
     run(
         1_680_091,
@@ -531,6 +552,7 @@ fn a_removal_uses_the_meaning_that_only_its_tombstone_still_has() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_compaction_after_a_drop_does_not_hide_it_from_an_erasure() {
     run(
         1_680_670,
@@ -547,6 +569,7 @@ fn a_compaction_after_a_drop_does_not_hide_it_from_an_erasure() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_text_that_one_node_has_lost_takes_no_write_of_a_peer_with_it() {
     run(
         1_681_156,
@@ -571,6 +594,7 @@ fn a_text_that_one_node_has_lost_takes_no_write_of_a_peer_with_it() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_belief_returns_after_its_tombstone_has_lost_the_embedding_to_damage() {
     run(
         424_763_989,
@@ -585,6 +609,7 @@ fn a_belief_returns_after_its_tombstone_has_lost_the_embedding_to_damage() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_deletion_during_the_erasure_of_a_tenant_leaves_no_active_tombstone() {
     run(
         47,
@@ -602,6 +627,7 @@ fn a_deletion_during_the_erasure_of_a_tenant_leaves_no_active_tombstone() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn old_evidence_during_the_erasure_of_a_belief_leaves_no_active_tombstone() {
     run(
         551_541_226,
@@ -617,6 +643,7 @@ fn old_evidence_during_the_erasure_of_a_belief_leaves_no_active_tombstone() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_pattern_that_has_lost_its_embedding_to_damage_keeps_no_retracted_episode() {
     run(
         135,
@@ -631,6 +658,7 @@ fn a_pattern_that_has_lost_its_embedding_to_damage_keeps_no_retracted_episode() 
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_placed_node_sends_no_other_tenant_through_a_folder() {
     run(
         178_315,
@@ -645,6 +673,7 @@ fn a_placed_node_sends_no_other_tenant_through_a_folder() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_copy_that_arrives_just_before_a_restart_is_erased() {
     run(
         181_944,
@@ -666,6 +695,7 @@ fn a_copy_that_arrives_just_before_a_restart_is_erased() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn an_erasure_reaches_the_log_of_a_report_under_another_id_that_was_removed() {
     run(
         190_467,
@@ -683,6 +713,7 @@ fn an_erasure_reaches_the_log_of_a_report_under_another_id_that_was_removed() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn an_erasure_reaches_the_log_of_a_report_under_another_id_that_was_dropped() {
     run(
         191_501,
@@ -696,6 +727,7 @@ fn an_erasure_reaches_the_log_of_a_report_under_another_id_that_was_dropped() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn an_erasure_reaches_the_log_of_a_concurrent_quote() {
     run(
         190_523,
@@ -715,6 +747,7 @@ fn an_erasure_reaches_the_log_of_a_concurrent_quote() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn the_erasure_of_a_damaged_node_covers_what_it_has_lost() {
     run(
         190_109,
@@ -731,6 +764,7 @@ fn the_erasure_of_a_damaged_node_covers_what_it_has_lost() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn an_erasure_reaches_the_log_of_a_report_under_another_id_that_was_deleted() {
     run(
         181_678,
@@ -746,6 +780,7 @@ fn an_erasure_reaches_the_log_of_a_report_under_another_id_that_was_deleted() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_report_need_not_heal_what_is_older_than_a_failed_erasure() {
     run(
         191_756,
@@ -760,6 +795,7 @@ fn a_report_need_not_heal_what_is_older_than_a_failed_erasure() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn an_erasure_reaches_the_log_of_a_deleted_report_although_its_author_has_an_incomplete_log() {
     run(
         200_871,
@@ -773,6 +809,7 @@ fn an_erasure_reaches_the_log_of_a_deleted_report_although_its_author_has_an_inc
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_retraction_from_a_continuation_without_an_embedding_lasts() {
     run(
         182_432,
@@ -797,6 +834,7 @@ fn a_retraction_from_a_continuation_without_an_embedding_lasts() {
 }
 
 #[test]
+#[ignore = "slow, but part of .ci/run"]
 fn a_belief_that_awaits_another_embedding_keeps_its_matches() {
     run(
         250_663,

@@ -2,7 +2,7 @@
 //!
 //! An ordinary cluster key is replaced when it is rotated, so two concurrent rotations can move a
 //! node to a key that a removed member has. A [`SharedKey`] is a grow-only set of secrets instead.
-//! `tests/simulation/member_removal.rs` models both designs.
+//! `benches/designs/member_removal.rs` models both designs.
 //!
 //! The key is stored in `cluster.key` as JSON, where an ordinary key is 64 hexadecimal digits.
 

@@ -327,7 +327,7 @@ impl Handle {
         run: impl FnOnce(&mut Driver) -> T + Send + 'static,
     ) -> Result<T> {
         self.request(CALL_TIMEOUT, |driver, reply| {
-            drop(reply.send(Ok(run(driver))))
+            let _ = reply.send(Ok(run(driver)));
         })
     }
 

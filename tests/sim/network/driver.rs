@@ -10,7 +10,8 @@ use consilience::net::proto::{
     Action, Attempt, ConnectionId, DialId, Input, Keys, Offered, Output, Setup, State,
     Subscription, TICK,
 };
-use consilience::writer::{Journal, Result};
+use consilience::error::Result;
+use consilience::writer::{Journal};
 use consilience_crdt::model::{Actor, SpaceName};
 use libp2p::PeerId;
 

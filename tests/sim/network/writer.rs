@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-use consilience::Error;
+use consilience::error::Result;
 use consilience::net::proto::{Input, Job, JobResult};
 use consilience_crdt::model::{Actor, SpaceName};
 use libp2p::PeerId;
@@ -20,8 +20,6 @@ use super::gossip::Source;
 use super::store::{Applied, Delta, Space};
 use super::streams::{Request, Response};
 use crate::Random;
-
-type Result<T> = std::result::Result<T, Error>;
 
 /// The longest time that a task takes, in milliseconds.
 const TASK_MS: u64 = 4;

@@ -2,6 +2,9 @@
 //!
 //! Other users can read the arguments of a process, so the browser does not receive the URL. It
 //! receives the path of an owner-only HTML file that redirects to the URL.
+//!
+//! The crate `webbrowser` would leave the browser in this process group, where the Ctrl-C that ends
+//! `open` also ends the browser. It also ignores `BROWSER` on macOS and Windows.
 
 use std::ffi::OsString;
 use std::io::{self, Write};

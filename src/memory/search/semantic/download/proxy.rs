@@ -1,4 +1,7 @@
 //! Chooses the proxy for a download from the environment, as curl does.
+//!
+//! ureq's own reader prefers `ALL_PROXY`, and knows no address ranges. That of `hyper-util` bypasses
+//! a proxy that it cannot parse, and returns credentials as a header, which ureq does not accept.
 
 use std::env;
 use std::net::IpAddr;

@@ -2,7 +2,7 @@
 
 use consilience_sim::crowd::{Crowd, Layout, Schedule, ZoneRule};
 
-use crate::support::{seeds, variable};
+use crate::seeds::{seeds, variable};
 
 const LOSS_PERCENT: u64 = 10;
 /// The time that the overlay gets to settle.

@@ -15,7 +15,7 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::time::UNIX_EPOCH;
 
 use serde_json::{Value, json};
@@ -23,7 +23,7 @@ use tempfile::TempDir;
 
 use self::contains::assert_contains;
 use self::http::get;
-use self::support::{SERVE, signal, Served, consilience, fails, json as parse, ok, run, until};
+use self::support::{SERVE, Served, consilience, fails, json as parse, ok, run, signal, until};
 
 /// A folder for the stores of a test, and the path of the first one.
 fn new_store() -> (TempDir, PathBuf) {

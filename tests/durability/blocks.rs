@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::{Arc, Mutex};
 
+use consilience::lock;
 use consilience::storage::{
-    Batch, Detail, Disk, Index, SpaceReplica, SpaceStorage, TemporaryFiles, is_of_episodes, lock,
+    Batch, Detail, Disk, Index, SpaceReplica, SpaceStorage, TemporaryFiles, is_of_episodes,
 };
 use consilience_crdt::model::{
     Author, Change, Embedding, Entries, EpisodeId, Event, Hash4, NewDescription, Observation,

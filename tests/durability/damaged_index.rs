@@ -4,8 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use consilience::error::Result;
 use consilience::storage::{Batch, Index, MemoryIndex, TemporaryFiles, Visit};
-use consilience::writer::{Result, Writer};
+use consilience::writer::Writer;
 use consilience_crdt::model::{Change, Key, SpaceName};
 
 use crate::support::{episodes, observe, pattern, writer};

@@ -3,9 +3,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use consilience::storage::{
-    Disk, Files, MemoryIndex, SpaceReplica, SpaceStorage, TemporaryFiles, lock,
-};
+use consilience::lock;
+use consilience::storage::{Disk, Files, MemoryIndex, SpaceReplica, SpaceStorage, TemporaryFiles};
 use consilience_crdt::model::{Change, ReplicaId, SpaceName};
 use consilience_crdt::replica::{
     Client, DAMAGED_LOG, Erased, ErasedPatterns, Next, Outcome, Replica, Response, Server, Storage,

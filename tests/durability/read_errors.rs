@@ -6,7 +6,8 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use consilience::storage::{Disk, Files, SpaceStorage, TemporaryFiles, lock};
+use consilience::lock;
+use consilience::storage::{Disk, Files, SpaceStorage, TemporaryFiles};
 use consilience::tombstone;
 use consilience::writer::{Identity, IndexSource, Keep, Writer};
 use consilience_crdt::model::{Change, Digest, Observation, ReplicaId, SpaceName};

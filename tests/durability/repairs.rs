@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use consilience::exchange::Exchanger;
-use consilience::storage::{Disk, LogDirectory, MemoryIndex, SpaceReplica, SpaceStorage, lock};
+use consilience::lock;
+use consilience::storage::{Disk, LogDirectory, MemoryIndex, SpaceReplica, SpaceStorage};
 use consilience::{ErrorKind, Monitor, Observation, Store};
 use consilience_crdt::model::{Change, ReplicaId, SpaceName};
 use consilience_crdt::replica::{Memory, Record, Replica, Storage};

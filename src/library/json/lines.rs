@@ -47,7 +47,10 @@ pub fn escape_controls(text: &str) -> Cow<'_, str> {
 }
 
 /// Whether one of the bytes can be the first of a control character other than the newline.
-#[expect(clippy::needless_bitwise_bool, reason = "only a loop without branches is vectorized")]
+#[expect(
+    clippy::needless_bitwise_bool,
+    reason = "only a loop without branches is vectorized"
+)]
 fn may_start_control(bytes: &[u8]) -> bool {
     bytes.iter().fold(false, |any, &byte| {
         any | (byte < 0x20) & (byte != b'\n') | (byte == 0x7f) | (byte == 0xc2) | (byte == 0xe2)

@@ -76,7 +76,7 @@ mod tests {
     use consilience_crdt::model::codec::encode;
 
     use super::*;
-    use crate::process::decode;
+    use crate::process::request::decode;
 
     fn received_error(bytes: &[u8]) -> Error {
         decode::<Response>(bytes).unwrap().0.unwrap_err()

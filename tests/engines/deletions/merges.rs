@@ -2,7 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use consilience::storage::{Disk, Index, SpaceReplica, SpaceStorage, TemporaryFiles, lock};
+use consilience::lock;
+use consilience::storage::{Disk, Index, SpaceReplica, SpaceStorage, TemporaryFiles};
 use consilience::tombstone::{Salt, deletion_updates, space_of};
 use consilience_crdt::model::{Change, ReplicaId, SpaceName};
 use consilience_crdt::replica::{Client, Memory, Replica, pull_with};

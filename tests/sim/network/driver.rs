@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::time::Duration;
 
+use consilience::error::Result;
 use consilience::net::proto::membership::admission::Rules;
 use consilience::net::proto::membership::clone_detection::{Greeter, Greeting};
 use consilience::net::proto::{
     Action, Attempt, ConnectionId, DialId, Input, Keys, Offered, Output, Setup, State,
     Subscription, TICK,
 };
-use consilience::error::Result;
-use consilience::writer::{Journal};
+use consilience::writer::Journal;
 use consilience_crdt::model::{Actor, SpaceName};
 use libp2p::PeerId;
 

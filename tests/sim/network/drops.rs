@@ -1,7 +1,7 @@
 //! Plays `writer/drops.rs`: the store's part in adding and dropping a space.
 
-use consilience::tombstone;
 use consilience::error::Result;
+use consilience::tombstone;
 use consilience::writer::{ReplicaCheck, SpaceVersions, changed_during_drop};
 use consilience_crdt::model::{Actor, Hash4, SpaceName, Versions};
 use consilience_crdt::replica::VersionRow;

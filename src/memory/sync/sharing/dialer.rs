@@ -2,7 +2,7 @@
 //! the user has joined with, and the user's other machines. The node itself redials the peers that
 //! it already knows.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use consilience::{Ticket, Worker};

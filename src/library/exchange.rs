@@ -847,7 +847,7 @@ fn unless_dropping<T>(result: Result<T>) -> Result<Option<T>> {
 type Spaces = Vec<(Name, Space)>;
 
 /// A handle to the thread started by [`Exchanger::start`]. Dropping it runs a final exchange and
-/// waits up to 5 seconds for it to finish.
+/// waits up to about 5 seconds for it to finish.
 pub struct Background {
     _worker: Worker,
 }

@@ -357,7 +357,6 @@ impl Run<'_> {
 }
 
 #[test]
-#[ignore = "slow, but part of .ci/run"]
 fn a_deleted_log_file_or_list_of_spaces_harms_no_other_node() {
     let template = Template::new();
     let mut cases = template.cases(Transport::Folder);

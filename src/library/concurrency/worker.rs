@@ -105,6 +105,13 @@ impl Builder {
         let (shared, has_last_run) = (signal.clone(), self.ending.has_last_run);
         let first_pause = self.first_pause;
         let repeat = move || {
+            // Also after a panic, no caller waits for a run that will not come.
+            let _ending = mem::DropGuard::new((), |()| {
+                shared.send(|requests| {
+                    requests.is_stopping = true;
+                    requests.waiters.clear();
+                });
+            });
             let mut next = match first_pause {
                 Duration::ZERO => job(Run::Due),
                 pause => Some(pause),
@@ -155,11 +162,16 @@ impl Worker {
     pub fn run_now(&self, timeout: Duration) {
         let (waiter, done) = sync_channel(0);
         self.signal.send(|requests| {
-            if requests.waiters.len() < WAITERS_MAX {
+            if !requests.is_stopping && requests.waiters.len() < WAITERS_MAX {
                 requests.waiters.push(waiter);
             }
         });
         let _ = done.recv_timeout(timeout);
+    }
+
+    /// Returns whether the thread has ended, so that dropping the worker waits for nothing.
+    pub fn has_ended(&self) -> bool {
+        self.thread.as_ref().is_none_or(JoinHandle::is_finished)
     }
 
     /// Tells the thread to stop, without waiting. Several workers can thus end in parallel.
@@ -268,6 +280,16 @@ mod tests {
             }));
             assert_eq!(Vec::from_iter(runs), [Run::Due]);
         }
+    }
+
+    #[test]
+    fn nobody_waits_for_a_job_that_has_ended() {
+        let worker = Worker::builder(None).start(|_| None).unwrap();
+        worker.run_now(Duration::MAX);
+        while !worker.has_ended() {
+            thread::yield_now();
+        }
+        worker.run_now(Duration::MAX);
     }
 
     #[test]

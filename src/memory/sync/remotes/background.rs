@@ -104,6 +104,7 @@ impl Syncer {
             worker.stop();
             threads.stopped.push(worker);
         }
+        threads.stopped.retain(|worker| !worker.has_ended());
 
         for location in locations {
             if let Entry::Vacant(entry) = threads.by_location.entry(location.clone()) {

@@ -27,7 +27,7 @@ pub fn post(served: &Served, path: &str, headers: &str, body: &Value) -> (u16, S
     send(served, &format!("{head}{headers}\r\n{body}"))
 }
 
-pub fn send(served: &Served, request: &str) -> (u16, String) {
+fn send(served: &Served, request: &str) -> (u16, String) {
     let mut stream = connect(served);
     stream.write_all(request.as_bytes()).unwrap();
     let mut response = String::new();

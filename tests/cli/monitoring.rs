@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use super::http::{connect, request, saved_token, send};
+use super::http::{connect, request, saved_token};
 pub use super::http::{get, post};
 use super::{Served, consilience, fails, json, ok, run, until};
 

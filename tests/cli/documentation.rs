@@ -225,6 +225,10 @@ fn all_examples_in_help_texts_work() {
             fs::create_dir_all(folder.path().join("home/.cursor")).unwrap();
             command.env("HOME", folder.path().join("home"));
         }
+        if example.contains("erase --episode") {
+            // Earlier examples have erased the patterns that cite it.
+            ok(&folder.path().join("memories"), &["cite", "walks", "ep-17"]);
+        }
         command.env("BROWSER", "true");
         if ["serve", "watch", "open"].contains(&verb.as_str()) {
             let mut process = command.stdout(Stdio::null()).spawn().unwrap();

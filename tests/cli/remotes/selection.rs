@@ -30,7 +30,7 @@ fn erase_names_what_contains_its_words_and_erases_nothing_unseen() {
     laptop.says(1, "erase green-kettle --yes", &format!("erase {id}"));
 
     laptop.ok(&format!("erase {id}"));
-    laptop.says(0, "erase orange-walrus", "no trace");
+    laptop.says(1, "erase orange-walrus", "no trace");
 }
 
 #[test]

@@ -594,7 +594,7 @@ beliefs     consilience beliefs
 conflicts   consilience conflicts
             consilience conflicts --json
 history     consilience history tests-before-push
-            consilience history tests --json
+            consilience history tests-before-push --json
 Replication:
 serve       consilience serve
             consilience serve --http 127.0.0.1:9747  # also serves the web UI

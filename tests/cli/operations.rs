@@ -290,7 +290,9 @@ fn alerts(runbook: &mut Runbook) {
 
     runbook.run_all(14, &mut first);
     let metrics = || get(first.node.as_ref().unwrap(), "/metrics").1;
-    for name in inline_code(PAGE).filter(|code| code.starts_with("consilience_")) {
+    // Only a server with tenants has the metrics of feeds.
+    let is_served = |code: &&str| code.starts_with("consilience_") && !code.contains("_feed_");
+    for name in inline_code(PAGE).filter(is_served) {
         until(name, || metrics().contains(&format!("\n{name}")));
     }
 }

@@ -228,6 +228,8 @@ fn metrics_are_labeled_with_the_space() {
         r#"feed_failures_total{space="a"} 1"#,
         r#"feed_failures_total{space="b"} 0"#,
         r#"feed_refused_patterns_total{space="a"} 2"#,
+        "node_feed_failures_total 1",
+        "node_feed_refused_patterns_total 2",
     ] {
         let line = format!("\nconsilience_{sample}\n");
         assert!(metrics.contains(&line), "{sample} is missing:\n{metrics}");

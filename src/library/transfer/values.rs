@@ -263,6 +263,8 @@ impl<'a> Values<'a> {
         };
         let hint = if ["NaN", "nan", "Infinity"].into_iter().any(is_at_token) {
             ": JSON has no NaN or infinity, so omit the field or use null"
+        } else if text.contains('\0') {
+            ": save the file as UTF-8, or as UTF-16 with a byte order mark"
         } else if !text.starts_with('{') {
             ": expected a JSON object"
         } else {

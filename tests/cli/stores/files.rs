@@ -211,7 +211,6 @@ fn variants(file: &str) -> Vec<(&'static str, Vec<u8>)> {
         ),
         ("UTF-16 of Windows", in_utf_16(file, true, true)),
         ("UTF-16 in the other order", in_utf_16(file, true, false)),
-        ("UTF-16 without a mark", in_utf_16(file, false, true)),
         ("gzip", gzip(file.as_bytes())),
     ]
 }
@@ -239,6 +238,18 @@ fn the_same_file_has_the_same_effect_however_it_was_saved() {
         fs::write(&file, bytes).unwrap();
         ok(&store, &["load", text(&file)]);
         assert_eq!(ok(&store, &["dump"]), dump, "{what}");
+    }
+
+    for is_little in [true, false] {
+        let store = folder.path().join("refused");
+        for (content, option) in [(&observations, &["--as-observations"][..]), (&dump, &[])] {
+            fs::write(&file, in_utf_16(content, false, is_little)).unwrap();
+            let message = fails(&store, 14, &[&["load", text(&file)], option].concat());
+            assert!(
+                message.contains("UTF-16 with a byte order mark"),
+                "{message}"
+            );
+        }
     }
 }
 

@@ -167,9 +167,34 @@ impl Sample {
                 }
                 is_compared
             });
+            allow_own_name(&mut printed, &mut expected);
             assert_contains(&printed.into(), &expected.into());
         }
         self.ok("verify");
+    }
+}
+
+/// A newer backup also names the machine of a store that has never synced. That changes the event
+/// ids and the checksums of the settings, which are the last space of a backup.
+fn allow_own_name(printed: &mut Vec<Value>, expected: &mut [Value]) {
+    let is_new_name = |row: &Value| {
+        row["pattern"]
+            .as_str()
+            .is_some_and(|id| id.starts_with("node/"))
+            && expected.iter().all(|old| old["pattern"] != row["pattern"])
+    };
+    let Some(position) = printed.iter().position(is_new_name) else {
+        return;
+    };
+    printed.remove(position);
+    for row in expected
+        .iter_mut()
+        .rev()
+        .take_while(|row| row.get("dump").is_none())
+    {
+        for field in ["events", "hash", "patterns", "root", "versions"] {
+            row.as_object_mut().unwrap().remove(field);
+        }
     }
 }
 
@@ -310,7 +335,7 @@ fn imports_bindings_and_remotes_keep_working() {
         sample.ok("--space default mcp --import notes");
         assert!(sample.ok("--space default removed").contains("PostgreSQL"));
 
-        sample.ok_in("project", "remember --about Shop Builds with make");
+        sample.ok_in("project", "remember --about project Builds with make");
         assert!(sample.ok("--memory team ls").contains("Builds with make"));
     }
 

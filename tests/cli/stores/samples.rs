@@ -335,7 +335,7 @@ fn imports_bindings_and_remotes_keep_working() {
         sample.ok("--space default mcp --import notes");
         assert!(sample.ok("--space default removed").contains("PostgreSQL"));
 
-        sample.ok_in("project", "remember --about project Builds with make");
+        sample.ok_in("project", "remember --about Team Builds with make");
         assert!(sample.ok("--memory team ls").contains("Builds with make"));
     }
 

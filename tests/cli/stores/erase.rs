@@ -154,10 +154,15 @@ fn remove_with_erase_erases_and_a_miss_names_the_space_that_has_the_id() {
     let message = fails(store, 1, &["--space", "notes", "remove", "door", "--erase"]);
     assert!(message.contains("--space default"), "{message}");
 
+    let with_typo = ["--space", "default", "remove", "door", "dor", "--erase"];
+    assert!(fails(store, 1, &with_typo).contains("nothing was erased"));
+    assert!(contains(store, TEXT));
+
     for _repeated in 0..2 {
         ok(store, &["--space", "default", "remove", "door", "--erase"]);
         assert!(!contains(store, TEXT));
     }
+    ok(store, &[&with_typo[..], &["--force"]].concat());
 }
 
 #[test]

@@ -161,6 +161,7 @@ pub fn retract(pattern: &str, episodes: &[String], confidence: bool, cli: &Cli) 
 }
 
 #[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("for_good").args(["forever", "erase"]))]
 #[allow(clippy::struct_excessive_bools)] // Each is a command-line flag.
 pub struct Remove {
     /// The ids of the patterns
@@ -176,9 +177,10 @@ pub struct Remove {
     /// that are already removed
     #[arg(long, conflicts_with_all = ["all", "name"])]
     forever: bool,
-    /// With --forever, remove only the named patterns, although others keep their belief alive
-    #[arg(long, requires = "forever", conflicts_with = "belief")]
-    force: bool,
+    /// With --forever, remove only the named patterns, although others keep their belief alive.
+    /// With --erase, the same as for `erase`
+    #[arg(long, requires = "for_good", conflicts_with_all = ["belief", "all", "name"])]
+    pub force: bool,
     /// Remove all facts that are about this name or mention it. Lists them first and asks for
     /// confirmation. `removed` can restore them
     ///
@@ -188,9 +190,9 @@ pub struct Remove {
     pub name: Option<String>,
     /// Also erase them from the disks of all machines, like `erase`. This cannot be undone, and
     /// drops the history of everything
-    #[arg(long, conflicts_with = "forever")]
+    #[arg(long)]
     pub erase: bool,
-    /// Do not ask for confirmation with --about or --belief
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
 }

@@ -67,7 +67,7 @@ impl From<&Remove> for Erase {
             all: remove.all,
             episode: Vec::new(),
             timeout: TIMEOUT_SECONDS,
-            force: false,
+            force: remove.force,
             belief: remove.belief,
             yes: remove.yes,
         }
@@ -178,6 +178,7 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
                     say!("another space has the pattern \"{id}\": add `--space {name}`");
                 }
                 if !ids::may_have_copies(&space) {
+                    say!("nothing was erased");
                     return Err(failure);
                 }
                 named.push(id.clone());

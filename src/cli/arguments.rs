@@ -214,8 +214,9 @@ pub enum Verb {
     /// through a remote. A locked-out machine counts as away until you `revoke` or `forget` it, and
     /// a configured peer counts even if it was never reached.
     ///
-    /// The command exits with 1 if this node has no trace of an id in the space. Other nodes still
-    /// get the request. Repeating an erasure that has found its patterns succeeds.
+    /// The command exits with 1 if this node has no trace of an id in the space. If other nodes may
+    /// have the space, the erasure is still carried out and sent to them. Repeating an erasure that
+    /// has found its patterns succeeds.
     Erase(erase::Erase),
     /// Print changes as they happen
     Watch {
@@ -376,8 +377,8 @@ pub enum Verb {
     /// Create a memory to share with other people, or print its ticket
     ///
     /// A shared memory is a separate store with its own key, so its members never see your personal
-    /// memory. They join with `consilience join TICKET`. All machines of your personal cluster
-    /// attach it by themselves.
+    /// memory. They join with `consilience join TICKET`. Your other machines attach it by
+    /// themselves, unless either store is limited to a list of spaces. They then need the ticket.
     Share(team::share::Share),
     /// Turn a copied store into another node of the same cluster
     ///

@@ -33,7 +33,7 @@ pub struct Cli {
     ///
     /// Defaults to `$CONSILIENCE_SPACE`, then to the store's only space, then to "default". Without
     /// this option, `load` uses the spaces named in the file, and `serve`, `join` and `exchange`
-    /// use all spaces, or those that `join` has saved.
+    /// use all spaces, or those on the store's saved list.
     #[arg(long, global = true, value_name = "NAME", help_heading = GLOBAL)]
     pub space: Option<String>,
     /// Use only this shared memory, or "personal"

@@ -238,8 +238,9 @@ impl Space {
     /// finished. The others erase the patterns when they reconnect. Also returns `False` if a
     /// concurrent write has restored one of the patterns.
     ///
-    /// Ends with `NotFoundError` if this node has no trace of an id in this space, although the
-    /// other nodes get the request. Repeating an erasure that has found its patterns succeeds.
+    /// Ends with `NotFoundError` if this node has no trace of an id in this space. The other nodes
+    /// still get the request, unless this node lacks the space. Repeating an erasure that has found
+    /// its patterns succeeds.
     #[pyo3(signature = (patterns, timeout=60.0))]
     fn erase(&self, patterns: &Bound<PyAny>, timeout: f64) -> PyResult<bool> {
         let patterns = ids::<Id>(patterns, "patterns")?;

@@ -223,8 +223,9 @@ impl Store {
 
     /// Joins a cluster with a ticket from `invite` or `consilience invite` on another machine, and
     /// returns the id of the peer that issued it. From then on, both stores sync whenever they are
-    /// open. This uploads all replicated spaces and the keys of the shared memories, which are
-    /// first logged as a warning. Also warns of recent erasures, which the other nodes carry out.
+    /// open. This uploads all replicated spaces and, unless the store is limited to a list of
+    /// spaces, the keys of the shared memories. Both are first logged as a warning. Also warns of
+    /// recent erasures, which the other nodes carry out.
     ///
     /// With `leave=True`, the store first leaves its current cluster and stops using its remotes.
     /// It keeps its patterns.
@@ -269,8 +270,8 @@ impl Store {
     }
 
     /// Creates a shared memory if necessary, and returns a ticket for `join_shared`. The ticket
-    /// lets anyone read and change that memory, and nothing else. All machines of this store's own
-    /// cluster get the memory too.
+    /// lets anyone read and change that memory, and nothing else. The machines of this store's own
+    /// cluster get the memory too, unless either store is limited to a list of spaces.
     ///
     /// `member` is your name as the others see it. `addresses` is as for `invite`.
     #[pyo3(signature = (name, *, member=None, addresses=None))]
@@ -321,8 +322,9 @@ impl Store {
     }
 
     /// Saves the URL of a git repository or the path of a synced folder as a remote, and syncs with
-    /// it. The remote receives the whole store and its shared memories, encrypted, or else only the
-    /// memory named `shared`. A location that cannot be read is not saved.
+    /// it. The remote receives the replicated spaces, encrypted, and the shared memories unless the
+    /// store is limited to a list of spaces. With `shared`, it receives only that memory. A
+    /// location that cannot be read is not saved.
     ///
     /// `branch=True` keeps the files on a branch, for git hosts that refuse other refs.
     #[pyo3(signature = (location, *, shared=None, branch=false))]
@@ -441,8 +443,8 @@ impl Store {
 
     /// Lists the spaces of this node with their state and number of replicas, sorted by name.
     ///
-    /// Like `add_space`, `pause_space` and `drop_space`, this raises `NotConnectedError` unless the
-    /// store is connected.
+    /// Like `add_space` and `drop_space`, this raises `NotConnectedError` unless the store is
+    /// connected.
     fn placement(&self) -> PyResult<Vec<Placement>> {
         let placements = self.call(|store| store.cluster().placement())?;
         Ok(placements.into_iter().map(Placement::from).collect())
@@ -459,7 +461,7 @@ impl Store {
         write(move || store.cluster().add_space(&name))
     }
 
-    /// Stops replicating a space over the network, until `add_space` is called. The space stays
+    /// Stops sending a space to peers and remotes, until `add_space` is called. The space stays
     /// readable and writable. The setting is persistent.
     ///
     /// Raises `NotFoundError` if the space does not exist.

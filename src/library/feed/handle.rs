@@ -114,7 +114,8 @@ impl Feed {
     ///
     /// Evidence goes to the most similar pattern with the same meaning (as defined by
     /// [`Space::current_beliefs`]), regardless of who wrote it. The engine's id is used only if
-    /// there is no such pattern. The embedding of an existing pattern is never changed. It takes a
+    /// there is no such pattern. A pattern keeps its embedding until the episodes that it was
+    /// reported with are all deleted, and then takes that of the next matching report. It takes a
     /// label, a text or metadata only if it has none, and other values are logged as ignored.
     ///
     /// A pattern that has lost its embedding to damage, or to a concurrent deletion or erasure,

@@ -37,8 +37,8 @@ use crate::writer::milliseconds;
 /// From JSON and other human-readable formats, an observation deserializes the fields of
 /// [`Store::load_observations`](crate::Store::load_observations), of which only `pattern` or `id`
 /// is required. Any other field is an error, and so is `space`, because the program chooses that.
-/// The values are then stored like those of the methods below. Unlike in a file, the id is thus not
-/// normalized.
+/// The values are then stored like those of the methods below. Unlike in a file, the id of a new
+/// pattern is not normalized.
 ///
 /// ```
 /// # use consilience::Observation;

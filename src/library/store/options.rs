@@ -53,6 +53,8 @@ impl Store {
     /// A directory that was moved or restored from a backup keeps its node identity. If you copy
     /// the directory and use both, the two become separate nodes when they connect to each other,
     /// or when you call [`Maintenance::separate`](crate::Maintenance::separate) on one of them.
+    /// A store with peers or remotes that was copied, restored or moved to another disk syncs with
+    /// nothing until it is [released](crate::Cluster::release).
     pub fn open(folder: impl AsRef<Path>) -> Result<Self> {
         Self::options().open(folder)
     }

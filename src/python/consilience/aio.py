@@ -124,7 +124,7 @@ class Store:
         await self.close()
 
     async def space(self, name: str) -> Space:
-        """Return the space with this name, creating it if necessary."""
+        """Return the space with this name. Its first write creates it."""
         return Space(await asyncio.to_thread(self.blocking.__getitem__, name))
 
     spaces = _awaitable(_native.Store.spaces)

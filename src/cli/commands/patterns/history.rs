@@ -29,7 +29,7 @@ const REMOVES_OLDER: &str = "removes older changes";
 pub struct History {
     #[command(flatten)]
     source: Source,
-    /// The pattern id or an id prefix
+    /// The pattern id. In a terminal, a unique prefix also works
     pattern: String,
     /// Also show what remains of the changes from before the start of the log. With --json, also
     /// show those that arrived as part of a whole pattern

@@ -25,7 +25,7 @@ pub enum Run {
     Due,
     /// A caller of [`Worker::run_now`] is waiting.
     Awaited,
-    /// The worker is stopping, and has a [last run](Builder::with_last_run).
+    /// The worker is stopping, and has a last run, from `Builder::with_last_run`.
     Last,
 }
 

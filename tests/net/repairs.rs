@@ -165,9 +165,13 @@ fn a_damaged_node_hears_all_of_fifteen_nodes_or_names_the_absent_one() {
 
     let node = open(folder.path());
     let space = "x".try_into().unwrap();
+    let reported = std::cell::Cell::new(usize::MAX);
     until("only one peer is unheard", || {
         let losses = node.maintenance().losses().unwrap();
         let unheard = losses.unheard_peers(&space);
+        if reported.replace(unheard.len()) != unheard.len() {
+            println!("unheard: {unheard:?}");
+        }
         unheard == ["n12-"] || unheard == [absent_id.as_str()]
     });
     assert_eq!(accept(&node).unwrap_err().kind(), ErrorKind::Unreachable);

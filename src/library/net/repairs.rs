@@ -19,6 +19,8 @@ use crate::writer::{Writer, is_shared, unknown_spaces};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A round is followed by a pause of this multiple of its time, which grows with the lost spaces.
 const PAUSE_FACTOR: u32 = 50;
+/// The longest pause. A round also waits for the disk, and one stall must not put off a repair.
+const PAUSE_MAX: Duration = Duration::from_secs(15);
 
 pub struct Repairs {
     writer: Writer,
@@ -43,7 +45,8 @@ impl Repairs {
             return None;
         }
         let input = self.run(state, transport, now);
-        self.next_round = now.instant + INTERVAL.max(PAUSE_FACTOR * now.instant.elapsed());
+        let pause = PAUSE_FACTOR * now.instant.elapsed();
+        self.next_round = Instant::now() + pause.clamp(INTERVAL, PAUSE_MAX);
         input
     }
 

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use consilience::exchange::Exchanger;
-use consilience::{Admission, Channel, Config, Error, ErrorKind, Observation, Store};
+use consilience::{Admission, Channel, Config, Error, Observation, Store};
 use itertools::iproduct;
 use tempfile::TempDir;
 
@@ -317,25 +317,14 @@ impl Run<'_> {
             if self.case.transport == Transport::Folder {
                 // The stores were connected once, but now only share the folder.
                 delete_path(&store.directory().unwrap().join("peers.json"));
-            }
-
-            // A sync can end before the peer has answered. The refusal then asks for another one.
-            let start = Instant::now();
-            loop {
-                if self.case.transport == Transport::Network {
-                    // Each store asks for its lost data. The sync fails while changes are refused.
-                    sync(store, other, self.root, Transport::Network).ok();
+            } else {
+                // Each store asks for its lost data. The sync fails while changes are refused.
+                if let Err(error) = sync(store, other, self.root, Transport::Network) {
+                    println!("  {error}");
                 }
-                let maintenance = store.maintenance();
-                let mut lost = maintenance.repair().unwrap().lost.into_iter();
-                let Err(error) = lost.try_for_each(|(space, _)| maintenance.accept_loss(space))
-                else {
-                    break;
-                };
-                println!("  {error}");
-                assert_eq!(error.kind(), ErrorKind::Unreachable);
-                assert_eq!(self.case.transport, Transport::Network);
-                assert!(start.elapsed() < 3 * TIMEOUT, "the peer never answers");
+            }
+            for (space, _) in store.maintenance().repair().unwrap().lost {
+                store.maintenance().accept_loss(space).unwrap();
             }
         }
 

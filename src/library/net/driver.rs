@@ -358,10 +358,17 @@ impl Driver {
             }
             Output::Reply(call, result) => {
                 self.publish_first_sync();
+                // After a sync, the caller may accept a loss without waiting for the next round.
+                let heard = match result {
+                    Ok(Response::Synced(_)) => {
+                        self.repairs.run(&self.state, &self.transport, now())
+                    }
+                    _ => None,
+                };
                 if let Some(reply) = self.replies.remove(&call) {
                     let _ = reply.send(result);
                 }
-                None
+                heard
             }
         }
     }

@@ -24,8 +24,9 @@ ROOT = Path(__file__).resolve().parent.parent
 PEERS = ["cargo", "run", "--quiet", "--release", "--manifest-path", "benches/peers/Cargo.toml"]
 PEERS += ["--target-dir", "target/peers", "--"]
 
-# The arguments of each program. A word in braces stands for the option of that name.
+# The arguments of each program. A word in braces stands for the option or the build of that name.
 PROGRAMS = {
+    "interfaces/features.py": "{features}",
     "peers/replication": "--runs 3",
     "peers/cluster": "cluster --runs 3",
     "peers/tenants": "tenants --runs 1",
@@ -294,7 +295,7 @@ def main() -> None:
             skipped.append(f"{program} needs root")
             continue
         try:
-            arguments = [word.format_map(inputs) for word in PROGRAMS[program].split()]
+            arguments = [word.format_map(files | inputs) for word in PROGRAMS[program].split()]
         except KeyError as error:
             skipped.append(f"{program} needs --{error.args[0]}")
             continue

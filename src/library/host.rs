@@ -8,19 +8,19 @@
 mod caches;
 mod shared;
 mod tenant;
+mod tenants;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, BufRead, Write};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use self::shared::Shared;
 pub use self::tenant::Tenant;
 use consilience_crdt::model::SpaceName;
 
-use crate::concurrency::{Run, Worker, lock};
+use crate::concurrency::{Run, Worker};
 use crate::error::{Error, ErrorKind, Result};
 use crate::monitor::Monitor;
 use crate::net::ConnectionSettings;
@@ -35,7 +35,8 @@ use crate::transfer::backup::BackupWriter;
 const READ_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a health check waits for a new reading. Kubernetes gives a probe one second by default.
 const READ_WAIT: Duration = Duration::from_millis(500);
-/// How long a closing host waits for its peers. Kubernetes allows 30 s for the whole shutdown.
+/// How long a closing host waits for its background work, and then for its peers. Kubernetes allows
+/// 30 s for the whole shutdown.
 const HANDOVER_TIME: Duration = Duration::from_secs(3);
 
 /// Replicates the results of a server's consolidation engine, for any number of tenants.
@@ -75,7 +76,6 @@ struct Inner {
     monitor: Arc<Monitor>,
     readings: Worker,
     shared: Arc<Shared>,
-    tenants: Mutex<BTreeMap<SpaceName, Tenant>>,
 }
 
 impl Host {
@@ -120,7 +120,6 @@ impl Host {
             monitor,
             shared: Shared::start(store.clone(), settings.quote_episodes, threshold)?.into(),
             store,
-            tenants: Mutex::default(),
         })))
     }
 
@@ -133,14 +132,7 @@ impl Host {
             let message = format!("tenant name \"{name}\" must not start with a dot");
             return Err(Error::new(ErrorKind::Invalid, message));
         }
-
-        let mut tenants = lock(&self.0.tenants);
-        if let Some(tenant) = tenants.get(&name) {
-            return Ok(tenant.clone());
-        }
-        let new = Tenant::open(&self.0.store.handle_of(name.clone()), self.0.shared.clone())?;
-        tenants.insert(name, new.clone());
-        Ok(new)
+        Tenant::open(&name, self.0.shared.clone())
     }
 
     /// Writes a backup of one tenant: its patterns, removals, deleted episodes and belief
@@ -203,13 +195,14 @@ impl Host {
         self.0.monitor.metrics_summary(false)
     }
 
-    /// Finishes the reports and deletions in progress, gives the connected peers up to three
-    /// seconds to receive all writes, and [closes](Store::close) the store. Later writes fail with
-    /// [`ErrorKind::Closed`]. Waits for the disk, however long that takes.
+    /// Finishes the reports, deletions and background writes in progress, gives the connected peers
+    /// up to three seconds to receive all writes, and [closes](Store::close) the store. Later
+    /// writes fail with [`ErrorKind::Closed`]. Waits for the disk, however long that takes.
     ///
     /// Logs a warning if a peer has not confirmed in time. That peer gets the writes from another
     /// node, or after this one's next start.
     pub fn close(&self) {
+        self.0.shared.upkeep.run_now(HANDOVER_TIME);
         self.0.shared.end_writes();
 
         let cluster = self.0.store.cluster();

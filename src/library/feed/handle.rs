@@ -100,6 +100,11 @@ impl Feed {
         })
     }
 
+    /// Whether this engine has reported to the space on this node.
+    pub(crate) fn has_reported(&self) -> bool {
+        matches!(self.spaces.reported.exists(), Ok(true))
+    }
+
     /// Creates the missing spaces, and converts the records that list events as episodes.
     fn create_spaces(&self) -> Result<()> {
         for space in [&self.spaces.patterns, &self.spaces.reported] {
@@ -308,8 +313,14 @@ impl Feed {
             if self.is_by_meaning && generation.is_some() {
                 self.record_matching_by_meaning()?;
             }
+            // Before its first report, a feed may already have taken the patterns to cap.
+            let overweight = match state.generation {
+                None => std::mem::take(&mut state.overweight),
+                Some(_) => BTreeSet::new(),
+            };
             *state = State {
                 generation,
+                overweight,
                 ..State::default()
             };
         }

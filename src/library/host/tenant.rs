@@ -7,21 +7,19 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use consilience_crdt::model::{EpisodeId, PatternId};
+use consilience_crdt::model::{EpisodeId, PatternId, SpaceName};
 use twox_hash::XxHash64;
 
 use super::caches::Caches;
 use super::shared::Shared;
 use crate::beliefs::{BeliefCache, BeliefSummary};
 use crate::error::{ErrorKind, Result};
-use crate::feed::{Feed, Report, ServedBeliefs, with_suffix};
+use crate::feed::{Report, with_suffix};
 use crate::search::Keywords;
 use crate::store::{BeliefHit, Observation, Space};
 use crate::tombstone::Tombstones;
 use crate::writer::unless_dropped;
 
-/// The name of the feed. Engram's earlier adapters used it too, so their stores need no new space.
-const ENGINE: &str = "engram";
 /// The hexadecimal digits of the hash in the id of a pattern.
 const SUFFIX_DIGITS: usize = 8;
 
@@ -63,13 +61,8 @@ impl fmt::Debug for Tenant {
 }
 
 impl Tenant {
-    pub(super) fn open(space: &Space, shared: Arc<Shared>) -> Result<Self> {
-        let feed = Feed::for_tenant(space, ENGINE, shared.default_threshold)?;
-        let caches = Arc::new(Caches {
-            space: space.passive(),
-            feed: ServedBeliefs::passive(feed),
-        });
-        shared.keep_up(caches.clone());
+    pub(super) fn open(name: &SpaceName, shared: Arc<Shared>) -> Result<Self> {
+        let caches = shared.tenants.open(name)?;
         Ok(Self { caches, shared })
     }
 
@@ -211,14 +204,14 @@ impl Tenant {
     /// Runs `call`, and then charges what it has loaded to the budget of the host.
     fn using<T>(&self, call: impl FnOnce(&Caches) -> T) -> T {
         let result = call(&self.caches);
-        self.shared.budget.charge(&self.caches);
+        self.shared.tenants.budget.charge(&self.caches);
         result
     }
 
     /// Runs a write, and leaves the rest to the upkeep if it fails.
     fn write<T>(&self, write: impl FnOnce() -> Result<T>) -> Result<T> {
         let result = self.using(|_| self.shared.write(write));
-        self.shared.visit_soon(&self.caches.space.name);
+        self.shared.tenants.visit_soon(&self.caches.space.name);
         result
     }
 

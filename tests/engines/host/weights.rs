@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use consilience::platform::environment::Limit;
-use consilience::{Observation, Store, Tenant};
+use consilience::{Host, Observation, Store, Tenant};
 
-use super::{host, sync};
+use super::{host, sync, until};
 use crate::support::files::lower;
 
 fn ids(numbers: Range<usize>) -> impl Iterator<Item = String> {
@@ -106,4 +106,39 @@ fn a_manual_opinion_outlasts_the_episodes_of_its_nodes_engine() {
         tenant.catch_up();
         assert_eq!(opinions(&tenant), [("20".into(), 7)]);
     }
+}
+
+/// Returns a host whose tenant is not open, and has lost 25 of its 40 citations to a deletion.
+fn with_deleted_citations(store: &Store) -> Host {
+    report(&host(store).tenant("s").unwrap(), 0..40, 0.9);
+    let other = Store::in_memory().unwrap();
+    sync(&other, store);
+    host(&other)
+        .tenant("s")
+        .unwrap()
+        .forget(ids(0..25))
+        .unwrap();
+
+    let idle = host(store);
+    sync(store, &other);
+    idle
+}
+
+fn stored_weight(store: &Store) -> Option<u32> {
+    let beliefs = store.space("s").unwrap().current_beliefs().unwrap();
+    beliefs.iter().next()?.pattern.contributions()[0].weight
+}
+
+#[test]
+fn a_host_caps_its_weight_in_a_tenant_that_nobody_opens() {
+    let store = Store::in_memory().unwrap();
+    let _host = with_deleted_citations(&store);
+    until(|| stored_weight(&store) == Some(15));
+}
+
+#[test]
+fn a_host_caps_its_weights_before_it_closes() {
+    let folder = tempfile::tempdir().unwrap();
+    with_deleted_citations(&Store::open(&folder).unwrap()).close();
+    assert_eq!(stored_weight(&Store::open(&folder).unwrap()), Some(15));
 }

@@ -11,6 +11,14 @@ use crate::error::Result;
 use crate::tombstone::space_of;
 
 impl Retractor {
+    /// Whether [`take_overweight`](Self::take_overweight) has anything to look at. Reads no disk.
+    pub fn has_noted_retractions(&self, space: &SpaceName) -> bool {
+        let Some(view) = self.writer.space(space) else {
+            return false;
+        };
+        self.writer.reader().retractions.has_any(view.number)
+    }
+
     /// Returns the patterns in which deletions have retracted such episodes since the last call.
     pub fn take_overweight(&self, space: &SpaceName) -> Result<BTreeSet<PatternId>> {
         let number = self.writer.existing(space)?.number;

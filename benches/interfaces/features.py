@@ -207,7 +207,7 @@ def measure(folder: Path, count: int, program: Path) -> dict[str, Figures]:
     vectors = [vector() for _ in range(CALLS)]
     interfaces: dict[str, Callable[[Input], Figures]] = {
         "Rust": partial(through_rust, program),
-        "Python": partial(in_new_process, through_python),
+        "Python": lambda given: in_new_process(through_python, given),
         "command": through_command,
     }
     columns = {}
@@ -233,7 +233,7 @@ def main() -> None:
     isolate()
     hide_model()
 
-    columns = {}
+    columns: dict[str, Figures] = {}
     for count in options.sizes:
         with scratch() as folder:
             columns |= measure(folder, count, options.program)

@@ -195,9 +195,10 @@ impl Host {
         self.0.monitor.metrics_summary(false)
     }
 
-    /// Finishes the reports, deletions and background writes in progress, gives the connected peers
-    /// up to three seconds to receive all writes, and [closes](Store::close) the store. Later
-    /// writes fail with [`ErrorKind::Closed`]. Waits for the disk, however long that takes.
+    /// Gives the background writes up to three seconds, finishes the reports and deletions in
+    /// progress, gives the connected peers up to three seconds to receive all writes, and
+    /// [closes](Store::close) the store. Later writes fail with [`ErrorKind::Closed`]. Waits for
+    /// the disk, however long that takes.
     ///
     /// Logs a warning if a peer has not confirmed in time. That peer gets the writes from another
     /// node, or after this one's next start.

@@ -71,8 +71,9 @@ impl Tenants {
     /// Does the writes that a tenant's reads leave undone, and retries its failed report. Returns
     /// whether nothing remains to be done.
     ///
-    /// A tenant that nobody has opened is visited only if its weights may need a cap. The store
-    /// notes that in memory, so the cap cannot wait for the tenant's next use.
+    /// Opens the tenant if this node may have to lower its weights there: see `feed/weights.rs`.
+    /// The store notes the retractions only in memory, so that cannot wait for the tenant's next
+    /// use. Skips any other space that is not open.
     pub fn visit(&self, name: &SpaceName) -> bool {
         let needs_cap = self.may_need_cap(name);
         let tenant = if needs_cap {
@@ -86,7 +87,7 @@ impl Tenants {
 
         let is_done = tenant.feed.catch_up();
         if needs_cap {
-            // A cap loads the beliefs.
+            // Lowering a weight loads the beliefs.
             self.budget.charge(&tenant);
         }
         is_done

@@ -130,7 +130,7 @@ fn stored_weight(store: &Store) -> Option<u32> {
 }
 
 #[test]
-fn a_host_caps_its_weight_in_a_tenant_that_nobody_opens() {
+fn a_host_caps_its_weight_in_a_tenant_that_is_not_open() {
     let store = Store::in_memory().unwrap();
     let _host = with_deleted_citations(&store);
     until(|| stored_weight(&store) == Some(15));

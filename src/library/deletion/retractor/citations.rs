@@ -11,7 +11,8 @@ use crate::error::Result;
 use crate::tombstone::space_of;
 
 impl Retractor {
-    /// Whether [`take_overweight`](Self::take_overweight) has anything to look at. Reads no disk.
+    /// Whether any engine's citations were retracted from the space, and
+    /// [`take_overweight`](Self::take_overweight) has not yet taken them. Reads only memory.
     pub fn has_noted_retractions(&self, space: &SpaceName) -> bool {
         let Some(view) = self.writer.space(space) else {
             return false;
